@@ -12,6 +12,7 @@
 //! | `page` | rewrites the links of a page while it is served |
 //! | `hub` | learns which models are public, and finds them in an outage |
 //! | `registry` | stands in for the login of a registry during an outage |
+//! | `lists` | notes the versions in the lists of a bucket |
 //! | `relay` | requests that bypass the cache, such as writes |
 //! | `get` | `GET` and `HEAD`: the phases of a hit and of a miss. Start here |
 //! | `body` | the front end of the read engine |
@@ -43,6 +44,7 @@ mod delivery;
 mod earlier;
 mod get;
 mod hub;
+mod lists;
 mod locator;
 mod members;
 pub(crate) mod message;
@@ -75,7 +77,7 @@ use fabric_content::read::{EXTENT_BYTES, SEEK_BYTES};
 use fabric_web::hub::Resource;
 use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::registry::describe_blob;
-use fabric_web::{Outcome, Reason, cookies, decision, seek};
+use fabric_web::{Outcome, Reason, cookies, decision, list, seek};
 use futures_util::FutureExt as _;
 use node_budget::{Lane, limit};
 use node_part::http::OnDemand;
@@ -257,6 +259,9 @@ impl Web {
         let culprit = bypass.and_then(|(_, culprit)| culprit);
         response.headers_mut().append(CACHE_STATUS, outcome.cache_status(culprit.as_ref()));
         response.extensions_mut().insert(outcome);
+        if list::is_list(&request.http) && request.caller.uses_permits() {
+            Box::pin(lists::note(cache, request, &mut response)).await;
+        }
         if matches!(outcome, Outcome::Miss(_) | Outcome::Partial | Outcome::Bypass(_))
             && seek::may_answer_seek(response.headers())
         {

@@ -178,11 +178,24 @@ pub fn next_query(link: &str) -> Option<&str> {
 /// # Errors
 /// If it is no such page, or is truncated without a token.
 pub fn objects(xml: &[u8]) -> Result<(Vec<Member>, Option<String>), Malformed> {
-    read_objects(xml).ok_or(Malformed("list of objects (ListObjectsV2)"))
+    let page = read_page(xml).and_then(|Page { objects, is_truncated, token }| {
+        let next = if is_truncated? { Some(token?) } else { None };
+        Some((objects.into_iter().map(|(member, _)| member).collect(), next))
+    });
+    page.ok_or(Malformed("list of objects (ListObjectsV2)"))
 }
 
-fn read_objects(xml: &[u8]) -> Option<(Vec<Member>, Option<String>)> {
-    let mut members = Vec::new();
+/// A page of S3's `ListObjects`, of either version.
+pub(crate) struct Page {
+    /// Each object with its `ETag`, or with an empty text.
+    pub(crate) objects: Vec<(Member, String)>,
+    is_truncated: Option<bool>,
+    token: Option<String>,
+}
+
+pub(crate) fn read_page(xml: &[u8]) -> Option<Page> {
+    let mut objects = Vec::new();
+    let mut tag = String::new();
     let mut key = None;
     let mut size = None;
     let mut is_encoded = false;
@@ -194,7 +207,10 @@ fn read_objects(xml: &[u8]) -> Option<(Vec<Member>, Option<String>)> {
         match (depth, name.as_str()) {
             (2, "Key") if !text.is_empty() => key = Some(text),
             (2, "Size") => size = text.parse().ok(),
-            (1, "Contents") => members.push(Member { name: key.take()?, length: size.take()? }),
+            (2, "ETag") => tag = text,
+            (1, "Contents") => {
+                objects.push((Member { name: key.take()?, length: size.take()? }, std::mem::take(&mut tag)))
+            }
             (1, "EncodingType") => is_encoded = text == "url",
             (1, "IsTruncated") => is_truncated = text.parse().ok(),
             (1, "NextContinuationToken") if !text.is_empty() => token = Some(text),
@@ -205,12 +221,11 @@ fn read_objects(xml: &[u8]) -> Option<(Vec<Member>, Option<String>)> {
     }
     // XML cannot have all characters of a key. S3 encodes keys on request, with `+` for a space.
     if is_encoded {
-        for Member { name, .. } in &mut members {
+        for (Member { name, .. }, _) in &mut objects {
             *name = percent_decode_str(&name.replace('+', " ")).decode_utf8().ok()?.into_owned();
         }
     }
-    let next = if is_truncated? { Some(token?) } else { None };
-    Some((members, next))
+    Some(Page { objects, is_truncated, token })
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use http::{Method, StatusCode};
 
 use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, has_directive};
+use crate::permit::Listed;
 use crate::range::{self, Wanted};
 use crate::{Freshness, Reason, Record, Request, name, seek, vendor};
 
@@ -68,6 +69,8 @@ pub struct Cached {
     pub has_permit: bool,
     /// Whether the origin has allowed this client another file of the same [scope](crate::permit::scope) within `remember_s`.
     pub has_scope: bool,
+    /// What this client's last list has shown of the file.
+    pub listed: Listed,
     /// Whether the record comes from another URL with the same digest, and is not stored for this one.
     pub is_borrowed: bool,
 }

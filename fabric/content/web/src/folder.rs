@@ -1,7 +1,7 @@
 //! Folders whose files all have the same readers (`permission_folders`).
 //!
-//! A hit in such a folder needs two facts. The origin has recently allowed the [reader](fingerprint) a `GET` of any file there. And the
-//! origin has [confirmed](Confirmations) the version of this immutable file, to any reader.
+//! A hit in such a folder needs three facts. The origin has recently allowed the [reader](fingerprint) a `GET` of any file there. It has
+//! [confirmed](Confirmations) the cached version, to any reader. And that version is known to be [current](crate::proof::Current).
 
 use std::time::{Duration, SystemTime};
 
@@ -13,7 +13,7 @@ use prost::Message;
 use crate::body::Validator;
 use crate::freshness::millis;
 use crate::rules::matches;
-use crate::{Record, Request, immutable, name, vendor};
+use crate::{Record, Request, Rules, immutable, name, vendor};
 
 /// Maximum number of confirmations of a record.
 const MAX_CONFIRMATIONS: usize = 4;
@@ -24,15 +24,25 @@ const OF_PROXY: [&str; 4] = ["forwarded", "via", "x-forwarded-", "x-real-ip"];
 ///
 /// Returns `None` if the origin may take the request for one of another file, or may demand another right for it.
 fn of(request: &Request) -> Option<&str> {
-    let patterns = &request.rules.permission_folders;
-    if patterns.is_empty() || !matches!(request.query(), "" | "x-id=GetObject" | "x-id=HeadObject") {
+    if request.rules.permission_folders.is_empty()
+        || !matches!(request.query(), "" | "x-id=GetObject" | "x-id=HeadObject")
+    {
         return None;
     }
     let path = std::str::from_utf8(name::path_of(request.key.as_name())).ok()?;
     if !immutable::is_plain_file(path) || is_ambiguous(&request.path) {
         return None;
     }
-    patterns.iter().filter_map(|pattern| matching_start(pattern, path)).max_by_key(|folder| folder.len())
+    containing(&request.rules, path)
+}
+
+/// Returns the innermost folder of a path, which is spelled as in cache keys.
+pub(crate) fn containing<'p>(rules: &Rules, path: &'p str) -> Option<&'p str> {
+    rules
+        .permission_folders
+        .iter()
+        .filter_map(|pattern| matching_start(pattern, path))
+        .max_by_key(|folder| folder.len())
 }
 
 /// Whether origins differ in how they read a path, although its cache key is that of a plain file.
@@ -65,19 +75,6 @@ pub fn is_pattern(pattern: &str) -> bool {
     pattern.ends_with('/') && immutable::is_plain_file(&format!("{}file", immutable::plain_pattern(pattern)))
 }
 
-/// Whether `immutable_paths` may cover a file in the folders of a pattern. Both are spelled as in cache keys.
-pub fn may_have_immutable_files(pattern: &str, immutable_paths: &[String]) -> bool {
-    let fixed_start = |pattern: &str| pattern.split('*').next().unwrap_or_default().to_owned();
-    let folder = fixed_start(pattern);
-    let may_overlap = |paths: &String| {
-        let start = fixed_start(paths);
-        start.starts_with(&folder) || paths.contains('*') && folder.starts_with(&start)
-    };
-    let mut excluded = immutable_paths.iter().filter_map(|paths| paths.strip_prefix('!'));
-    immutable_paths.iter().filter(|paths| !paths.starts_with('!')).any(may_overlap)
-        && !excluded.any(|paths| paths.ends_with('*') && matches(paths, pattern))
-}
-
 /// Returns a digest of the folder and the reader of a request. `None` if the request neither gives nor uses a folder's permission.
 ///
 /// `connection` is the number of the client's connection, which no other connection has. The client's address is left to the caller.
@@ -108,12 +105,12 @@ pub fn fingerprint(request: &Request, connection: u64) -> Option<Digest> {
     Some(Digest::of(&lines.join(&b'\n')))
 }
 
-/// Whether a request with credentials is for an immutable file in one of the folders.
+/// Whether a request with credentials is for a file in one of the folders.
 pub fn has_file(request: &Request) -> bool {
-    of(request).is_some() && immutable::is_declared(request) && !request.is_anonymous()
+    of(request).is_some() && !request.is_anonymous()
 }
 
-/// Whether a request is for an immutable file in one of the folders, whose version the origin has confirmed within `immutable_s`.
+/// Whether a request is for a file in one of the folders, whose version the origin has confirmed within `immutable_s`.
 pub fn is_confirmed(request: &Request, record: &Record, now: SystemTime) -> bool {
     has_file(request)
         && record.confirmations.age(request, now).is_some_and(|age| age < request.rules.immutable_lifetime)
@@ -203,9 +200,10 @@ impl Confirmations {
         self.list = self.list.drain(..).filter_map(aged).collect();
     }
 
-    /// Moves a peer's confirmations to this node's clock. `sent` is a time before the request to the peer.
-    pub fn receive(&mut self, sent: SystemTime) {
+    /// Moves a peer's confirmations to this node's clock, and keeps those below `max_age`. `sent` is a time before the request to the peer.
+    pub fn receive(&mut self, sent: SystemTime, max_age: Duration) {
         self.list.truncate(MAX_CONFIRMATIONS);
+        self.list.retain(|confirmation| Duration::from_millis(confirmation.age_ms) < max_age);
         for confirmation in &mut self.list {
             confirmation.at_ms = millis(sent);
         }

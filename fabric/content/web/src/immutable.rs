@@ -1,10 +1,10 @@
-//! Recognizes URLs whose content never changes: digests, commit hashes, released packages, and the operator's `immutable_paths`.
+//! Recognizes URLs whose content never changes: digests, commit hashes, released packages, the files of tables, and the operator's `immutable_paths`.
 
 use http::{HeaderMap, StatusCode, header};
 
 use crate::fields::has_directive;
 use crate::hub::Resource;
-use crate::rules::is_listed;
+use crate::rules::{is_excluded, is_listed};
 use crate::{Request, name};
 
 /// The endings of the files of packages.
@@ -16,6 +16,12 @@ const PACKAGES: [&str; 17] = [
 const COMPANIONS: [&str; 6] = [".asc", ".md5", ".metadata", ".sha1", ".sha256", ".sha512"];
 /// Words in the paths of builds that are replaced under the same version.
 const MOVING: [&str; 4] = ["SNAPSHOT", "latest", "nightly", "/whl/test/"];
+/// The endings of the data and metadata files of Iceberg, Delta and Spark.
+const TABLE_FILES: [&str; 5] = [".parquet", ".orc", ".avro", ".puffin", ".metadata.json"];
+/// The form of a UUID. Each `0` stands for a hexadecimal digit.
+const UUID: &[u8] = b"00000000-0000-0000-0000-000000000000";
+/// The number of hexadecimal digits in the name of a data file of Lance.
+const LANCE_DIGITS: usize = 50;
 /// The parameters of S3 with which a URL still names one file. Others ask for lists or metadata.
 const FILE_PARAMETERS: [&str; 2] = ["x-id", "versionId"];
 
@@ -41,6 +47,21 @@ pub fn is_declared(request: &Request) -> bool {
     let path = name::path_of(request.key.as_name());
     request.query().split_terminator('&').all(names_file)
         && std::str::from_utf8(path).is_ok_and(|path| is_plain_file(path) && is_listed(patterns, path))
+}
+
+/// Whether a request is for a table's file with a random name, which no writer uses twice. `immutable_paths` can exclude it.
+///
+/// A UUID alone is not enough, because jobs overwrite status files such as `_jobs/UUID.json`.
+pub(crate) fn has_random_name(request: &Request) -> bool {
+    let Ok(path) = std::str::from_utf8(name::path_of(request.key.as_name())) else { return false };
+    let file = path.rsplit('/').next().unwrap_or_default();
+    let fits = |(byte, form): (&u8, &u8)| if *form == b'-' { byte == form } else { byte.is_ascii_hexdigit() };
+    let has_uuid = || file.as_bytes().windows(UUID.len()).any(|text| text.iter().zip(UUID).all(fits));
+    let is_random = match file.strip_suffix(".lance") {
+        Some(stem) => stem.len() == LANCE_DIGITS && stem.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        None => TABLE_FILES.iter().any(|ending| file.ends_with(ending)) && has_uuid(),
+    };
+    is_random && !is_excluded(&request.rules.immutable_paths, path)
 }
 
 /// Whether the path in a cache key names a file, and no origin would read it as another path. A very long path is only a digest there.
@@ -138,6 +159,28 @@ mod tests {
             request.query = query.map(str::to_owned);
             std::sync::Arc::make_mut(&mut request.rules).immutable_paths = patterns.to_vec();
             assert_eq!(is_immutable(&request), expected, "{path} {query:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_files_of_tables_have_random_names() {
+        let uuid = "0c5e8f2a-7b1d-4c3e-9a6f-d41b2e7c8a90";
+        for (path, expected) in [
+            (format!("/t/data/00000-1-{uuid}.parquet"), true),
+            (format!("/t/part-00000-{uuid}-c000.snappy.orc"), true),
+            (format!("/t/metadata/snap-1-0-{uuid}.avro"), true),
+            (format!("/t/metadata/00001-{uuid}.metadata.json"), true),
+            (format!("/t/data/{}.lance", "a1".repeat(25)), true),
+            (format!("/t/data/{}.lance", "a1".repeat(24)), false),
+            (format!("/t/_jobs/{uuid}.json"), false),
+            (format!("/t/{uuid}/part-0.parquet"), false),
+            (format!("/t/{}.parquet", &uuid[1..]), false),
+            (format!("/live/{uuid}.parquet"), false),
+            ("/t/_delta_log/00000000000000000010.checkpoint.parquet".to_owned(), false),
+        ] {
+            let mut request = request("s3", &path, &[]);
+            std::sync::Arc::make_mut(&mut request.rules).immutable_paths = vec!["!/live/*".into()];
+            assert_eq!(has_random_name(&request), expected, "{path}");
         }
     }
 

@@ -17,6 +17,7 @@
 //! | [`sharing`] | which clients may share a body |
 //! | [`freshness`], [`immutable`] | how long public content needs no revalidation |
 //! | [`permit`], [`folder`] | the remembered permissions, and the folders that one permission covers |
+//! | [`list`], [`write_times`] | the versions in a bucket's list, and the copies of peers that may be older than a write |
 //! | [`credentials`], [`cookies`] | which logins and cookies of a client an origin gets |
 //! | [`record`] | a cached response without its body, and its stored format |
 //! | [`mod@write`], [`purge`] | the URLs that a write invalidates, and the responses that a purge has overtaken |
@@ -50,6 +51,7 @@ pub mod hub;
 pub mod immutable;
 pub mod kinds;
 pub mod links;
+pub mod list;
 pub mod mirror;
 pub mod name;
 pub mod namespace;
@@ -74,6 +76,7 @@ pub mod sharing;
 pub mod sigv4;
 pub mod vendor;
 pub mod write;
+pub mod write_times;
 mod xml;
 
 pub use body::{Body, Part};

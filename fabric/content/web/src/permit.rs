@@ -1,6 +1,7 @@
 //! Which requests of one client share a permission of the origin, and the tables that remember such permissions.
 
 mod downloads;
+mod lists;
 mod table;
 
 use std::time::{Duration, SystemTime};
@@ -12,6 +13,7 @@ use crate::decision::Selection;
 use crate::fields::{self, directive, has_directive};
 use crate::{Record, Request, Sha256, folder, outcome, vendor};
 pub use downloads::Downloads;
+pub use lists::Listed;
 pub use table::{Permit, Permits, Reader, Stamp};
 
 /// The initial size in bytes of the buffer in which a request is hashed.

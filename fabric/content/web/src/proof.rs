@@ -14,6 +14,7 @@ use http::{Method, StatusCode, header};
 use crate::body::Validator;
 use crate::decision::{Cached, Coverage};
 use crate::fields::{self, MUST_REVALIDATE, directive, has_directive};
+use crate::permit::Listed;
 use crate::{Freshness, Record, Request, folder, head, hub, immutable};
 
 /// A reason to answer without the origin.
@@ -23,10 +24,13 @@ pub enum Proof {
     Fresh,
     /// Like [`Self::Fresh`], but the URL is immutable and its TTL has passed. The node must revalidate it in the background.
     Immutable,
-    /// The origin has given this client this version within `remember_s`.
+    /// The origin has given this client this version within `remember_s`. The file is in none of the `permission_folders`.
     Permit,
-    /// The origin has given this client another file of the same repository or folder within `remember_s`.
-    Scope,
+    /// The origin has given this client another file of the same repository within `remember_s`, and the request names a digest.
+    Repository,
+    /// The origin has given this client a file of the same folder within `remember_s`, and has confirmed this version within `immutable_s`.
+    /// The version is known to be current.
+    Folder(Current),
     /// The origin is unavailable, and the body is public. On a model hub, the record of the request without its token
     /// may stand in, or that of the commit which its branch has.
     Stale,
@@ -36,9 +40,22 @@ pub enum Proof {
     ByName,
 }
 
+/// The evidence that a cached version of a folder's file is the one that the origin has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Current {
+    /// It is a table's file with a random name.
+    RandomName,
+    /// The request's `If-Match` names this version.
+    IfMatch,
+    /// A list has shown this version to this client within `remember_s`.
+    Listed,
+    /// The operator has put the path into `immutable_paths`.
+    Declared,
+}
+
 /// Returns the proof that makes a request a hit.
 pub fn for_hit(request: &Request, cached: &Cached) -> Option<Proof> {
-    if !is_self_contained(request, cached) {
+    if cached.listed == Listed::Other || !is_self_contained(request, cached) {
         return None;
     }
     if is_fresh(request, cached) {
@@ -49,10 +66,27 @@ pub fn for_hit(request: &Request, cached: &Cached) -> Option<Proof> {
     // A token for one repository must not open a blob that came from another.
     if cached.is_borrowed {
         None
+    } else if !cached.has_permit && !cached.has_scope {
+        None
+    } else if folder::has_file(request) {
+        current(request, cached).map(Proof::Folder)
     } else if cached.has_permit {
         Some(Proof::Permit)
-    } else if cached.has_scope {
-        Some(Proof::Scope)
+    } else {
+        Some(Proof::Repository)
+    }
+}
+
+/// Returns the evidence that a folder's file has not changed.
+pub(crate) fn current(request: &Request, cached: &Cached) -> Option<Current> {
+    if immutable::has_random_name(request) {
+        Some(Current::RandomName)
+    } else if cached.selection.record.is_demanded_by(&request.headers) {
+        Some(Current::IfMatch)
+    } else if cached.listed == Listed::Same {
+        Some(Current::Listed)
+    } else if immutable::is_declared(request) {
+        Some(Current::Declared)
     } else {
         None
     }
@@ -61,7 +95,7 @@ pub fn for_hit(request: &Request, cached: &Cached) -> Option<Proof> {
 /// Returns the proof with which a request is answered while the origin is unavailable.
 pub fn for_outage(request: &Request, cached: &Cached, now: SystemTime) -> Option<Proof> {
     let record = &cached.selection.record;
-    if !is_self_contained(request, cached) || forbids_stale(cached, now) {
+    if cached.listed == Listed::Other || !is_self_contained(request, cached) || forbids_stale(cached, now) {
         return None;
     }
     let may_be_stale = || {
@@ -82,7 +116,7 @@ pub fn for_peer(request: &Request, record: &Record, has_begun: bool, now: System
     let may_have_body = request.method == Method::GET
         && record.body.validator != Validator::Weak
         && (record.is_public || request.rules.trust_peers || has_begun);
-    // Only the client's own node knows its permission for a folder.
+    // Only the client's own node knows its permission for a folder, and whether the version is current.
     (may_have_body || folder::is_confirmed(request, record, now)).then_some(Proof::ByName)
 }
 

@@ -326,6 +326,12 @@ impl Record {
         self.status == StatusCode::OK && (has_same_time || self.is_listed(request, header::IF_NONE_MATCH))
     }
 
+    /// Whether the request's `If-Match` names this version, and no other.
+    pub(crate) fn is_demanded_by(&self, request: &HeaderMap) -> bool {
+        let own = self.headers.get(header::ETAG).map(|tag| bare_tag(tag.as_bytes()));
+        own.is_some() && words(request, header::IF_MATCH).map(|tag| bare_tag(tag.as_bytes())).eq(own)
+    }
+
     /// Whether a list of `ETag`s has that of this version. Hadoop's S3A sends them without quotes.
     fn is_listed(&self, request: &HeaderMap, list: HeaderName) -> bool {
         let own = self.headers.get(header::ETAG).map(|tag| bare_tag(tag.as_bytes()));

@@ -116,6 +116,16 @@ impl Rules {
         self.is_registry || !self.permission_folders.is_empty()
     }
 
+    /// Whether the node reads the [lists](crate::list) of a bucket that pass it.
+    pub fn reads_lists(&self) -> bool {
+        !self.permission_folders.is_empty() || !self.immutable_paths.is_empty()
+    }
+
+    /// Whether `permission_folders` or `immutable_paths` covers a path, which is spelled as in cache keys.
+    pub(crate) fn may_spare_revalidations(&self, path: &str) -> bool {
+        crate::folder::containing(self, path).is_some() || is_listed(&self.immutable_paths, path)
+    }
+
     /// Whether the reply for a path is a page whose links are rewritten.
     pub fn rewrites(&self, path: &str) -> bool {
         is_listed(&self.rewrite, path)
@@ -244,8 +254,12 @@ fn is_plain(target: &Uri) -> bool {
 
 /// Whether a path fits one of the patterns, and none of those that begin with `!`.
 pub(crate) fn is_listed(patterns: &[String], path: &str) -> bool {
-    let mut excluded = patterns.iter().filter_map(|pattern| pattern.strip_prefix('!'));
-    patterns.iter().any(|pattern| matches(pattern, path)) && !excluded.any(|pattern| matches(pattern, path))
+    patterns.iter().any(|pattern| matches(pattern, path)) && !is_excluded(patterns, path)
+}
+
+/// Whether a path fits one of the patterns that begin with `!`.
+pub(crate) fn is_excluded(patterns: &[String], path: &str) -> bool {
+    patterns.iter().filter_map(|pattern| pattern.strip_prefix('!')).any(|pattern| matches(pattern, path))
 }
 
 /// Whether a path fits a pattern, in which `*` stands for any text.

@@ -7,13 +7,9 @@ const FOLDERS: &str = "[node]\nid = '1'\n[content]\n[[origin]]\nname = 's3'\nurl
 
 #[test]
 fn permission_folders_that_can_have_no_effect_are_refused() {
-    let uncovered = "remedy: add `/lake/sets/*/*` to `immutable_paths`";
     let invalid = "folders that begin and end with a slash";
     for (old, new, problem) in [
-        ("remember_s = 60", "", "remedy: set `remember_s = 60`"),
-        ("immutable_paths = ['/lake/sets/*']", "", uncovered),
-        ("'/lake/sets/*'", "'/lake/other/*'", uncovered),
-        ("'/lake/sets/*'", "'*', '!/lake/*'", uncovered),
+        ("remember_s = 60", "remember_s = 0", "remedy: remove `remember_s`"),
         ("kind = 's3'", "immutable_s = 0", "remedy: remove `immutable_s`"),
         ("kind = 's3'", "credentials = 'none'", "this origin gets no credentials"),
         ("kind = 's3'", "kind = 'registry'", "is not for a registry or a model hub"),
@@ -28,10 +24,13 @@ fn permission_folders_that_can_have_no_effect_are_refused() {
 }
 
 #[test]
-fn permission_folders_may_have_only_some_immutable_files() {
-    for paths in ["'*.parquet'", "'/lake/*', '!*.json'", "'/lake/sets/a/*'", "'/lake/sets/a/1'"] {
-        good(&FOLDERS.replace("'/lake/sets/*'", paths));
-    }
+fn permission_folders_need_no_other_key() {
+    let without = |keys: &[&str]| {
+        let is_kept = |line: &&str| !keys.iter().any(|key| line.starts_with(key));
+        Vec::from_iter(FOLDERS.lines().filter(is_kept)).join("\n")
+    };
+    good(&without(&["honor_max_age", "remember_s", "immutable_paths"]));
+    good(&without(&["honor_max_age", "remember_s"]));
 }
 
 #[test]

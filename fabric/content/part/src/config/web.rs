@@ -318,7 +318,7 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     rules.indexes.extend(list(table, "indexes", "paths such as \"/api/*\"", is_path));
     let immutable_paths = list(table, "immutable_paths", "paths such as \"/sets/*\"", is_path);
     rules.immutable_paths = immutable_paths.iter().map(|pattern| immutable::plain_pattern(pattern)).collect();
-    if !immutable_paths.is_empty() && !rules.honor_max_age {
+    if !immutable_paths.is_empty() && !rules.honor_max_age && !table.has("permission_folders") {
         table.error(&table.span, "`immutable_paths` needs `honor_max_age`", "add `honor_max_age = true`");
     }
     // The pattern of a folder would match no file.
@@ -381,8 +381,12 @@ fn check_folders(table: &mut Reader<'_, '_>, rules: &Rules, remember: Duration) 
         let problem = "`permission_folders` is not for a registry or a model hub";
         return table.error(&table.span, problem, "remove `permission_folders`");
     }
-    if remember.is_zero() {
-        table.error(&table.span, "`permission_folders` needs `remember_s`", "set `remember_s = 60`");
+    if remember.is_zero() && table.has("remember_s") {
+        table.error(
+            &table.span,
+            "`permission_folders` has no effect with `remember_s = 0`",
+            "remove `remember_s`",
+        );
     }
     if rules.immutable_lifetime.is_zero() {
         table.error(
@@ -394,13 +398,6 @@ fn check_folders(table: &mut Reader<'_, '_>, rules: &Rules, remember: Duration) 
     if rules.credentials == Credentials::None {
         let problem = "`permission_folders` has no effect, because this origin gets no credentials";
         table.error(&table.span, problem, "set `credentials = \"all\"`, or remove `permission_folders`");
-    }
-    for pattern in rules.permission_folders.iter().filter(|pattern| folder::is_pattern(pattern)) {
-        if !folder::may_have_immutable_files(pattern, &rules.immutable_paths) {
-            let problem = format!("`immutable_paths` covers no file in `{pattern}` of `permission_folders`");
-            let remedy = format!("add `{pattern}*` to `immutable_paths`, if those files never change");
-            table.error(&table.span, problem, remedy);
-        }
     }
 }
 

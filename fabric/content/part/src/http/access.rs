@@ -3,7 +3,7 @@
 //! | method of [`AccessCache`] | the permission rests on |
 //! |---|---|
 //! | [`learn`](AccessCache::learn) | a response that offers this version to this request |
-//! | [`check`](AccessCache::check) | [`Proof::Fresh`], [`Proof::Immutable`], [`Proof::Permit`] or [`Proof::Scope`] |
+//! | [`check`](AccessCache::check) | [`Proof::Fresh`], [`Proof::Immutable`], [`Proof::Permit`], [`Proof::Repository`] or [`Proof::Folder`] |
 //! | [`check_outage`](AccessCache::check_outage) | [`Proof::Stale`] or [`Proof::Grace`] |
 //! | [`check_by_name`](AccessCache::check_by_name) | [`Proof::ByName`] |
 //!

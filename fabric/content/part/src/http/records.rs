@@ -20,6 +20,7 @@ use fabric_store::{Chunk, Keep};
 use fabric_web::evidence::Amendment;
 use fabric_web::purge::{PurgeTiming, Purges, RunningPurge, Scope};
 use fabric_web::record::missed::{Invalidation, MISSED_BYTES, Missed};
+use fabric_web::write_times::WriteTimes;
 use fabric_web::{Access, Record, Request, Sha256, record};
 use naming::Name;
 use naming::component::ComponentType;
@@ -120,6 +121,7 @@ pub(super) struct Records {
     expected: NameTable<Sha256>,
     /// The time of the last write to a URL through this node.
     written: NameTable<Instant>,
+    pub(super) write_times: WriteTimes,
     pub(super) purges: Purges,
     /// The invalidations that a drive may have missed.
     missed: RwLock<Missed>,
@@ -139,6 +141,7 @@ impl Records {
             unshared: name_table(HINT_BYTES),
             expected: name_table(HINT_BYTES),
             written: name_table(WRITTEN_BYTES),
+            write_times: WriteTimes::new(clock::now()),
             purges: Purges::default(),
             missed: RwLock::default(),
             has_missed: AtomicBool::new(false),

@@ -10,6 +10,7 @@ use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 
 use super::cache::Cache;
+use super::clock::now;
 use super::earlier::all_keys;
 use super::message::error::UpstreamError;
 use super::message::fetched::Fetched;
@@ -56,6 +57,7 @@ async fn relay_write(
     for (path, query) in changed {
         for key in all_keys(request, &path, &query) {
             request.origin.permits.note_write(&key);
+            cache.records.write_times.note(&request.http.rules, &key, now());
             if is_done {
                 cache.records.invalidate(&key).await;
             } else if !request.http.rules.permission_folders.is_empty()

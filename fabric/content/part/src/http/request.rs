@@ -8,7 +8,7 @@ use axum::http::header::{self, HeaderMap};
 use axum::http::{Method, StatusCode};
 use fabric_content::pool::Placement;
 use fabric_content::sources::{Requester, Retries, Sources};
-use fabric_web::permit::{Reader, Stamp};
+use fabric_web::permit::{Listed, Reader, Stamp};
 use fabric_web::{cookies, fields, hub, name, range, registry};
 use naming::Name;
 use node_part::http::Peer;
@@ -170,6 +170,11 @@ impl ClientRequest {
 
     pub(super) fn reader(&self) -> Reader {
         Reader { address: self.client, connection: self.connection, uses_permits: self.caller.uses_permits() }
+    }
+
+    /// Compares the version in the headers of a response with the client's last list.
+    pub(super) fn listed(&self, response: &HeaderMap) -> Listed {
+        self.origin.permits.listed(&self.http, self.reader(), response, super::clock::now())
     }
 
     pub(super) fn sender(&self) -> Sender<'_> {

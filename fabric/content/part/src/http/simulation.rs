@@ -5,7 +5,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `downloads` | tests: large downloads finish through trees, spans and owners |
-//! | `folders` | tests: a permission for a folder stays with its reader, its connection and its folder |
+//! | `folders` | tests: a permission for a folder stays with its reader, its connection and its folder, and gives only current versions |
 //! | `further_requests` | tests: a fault of a request that direct access would not send harms no client |
 //! | `node_names` | tests: a bucket in front of a name of the node shares the cache of path style |
 //! | `origins` | tests: origins that are slow, limit their rate, or have unusual headers |

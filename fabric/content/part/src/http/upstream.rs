@@ -15,8 +15,9 @@ use fabric_content::claim::Demand;
 use fabric_content::pool::Placement;
 use fabric_content::sources::{Attempt, AttemptError, Hedge, Need, PeerRole, Remedy, Retries, Sources};
 use fabric_content::{Content, Fault, Object, Route, Stripe};
+use fabric_web::permit::Listed;
 use fabric_web::rate_limit::retry_after;
-use fabric_web::{Sha256, decision, fields, outcome, range};
+use fabric_web::{Freshness, Sha256, decision, fields, outcome, range};
 use naming::{Name, NodeId};
 use tokio::time::timeout;
 
@@ -304,11 +305,10 @@ impl Forwarder {
         let lacks =
             matches!(response.status().as_u16(), 502..=504 | 520..=530) && !is_gateway && !is_throttled
                 || response.status() == StatusCode::MISDIRECTED_REQUEST;
-        // Other peers have not seen the writes and refusals that passed this node.
         let may_be_outdated = !is_gateway
-            && self.records.may_be_outdated_at_peers(&outgoing.request.http.key)
             && outcome::is_unconfirmed(response.headers())
-            && !facts.is_by_name();
+            && !facts.is_by_name()
+            && self.knows_better(outgoing.request, response.headers(), facts.freshness);
         // A page must not be rewritten twice. A page that a peer rewrites while it sends has no length.
         let http = &outgoing.request.http;
         let may_be_rewritten = facts.may_be_rewritten
@@ -316,6 +316,21 @@ impl Forwarder {
             && !response.headers().contains_key(header::CONTENT_LENGTH)
             && http.has_links();
         !(lacks || may_be_outdated || may_be_rewritten)
+    }
+
+    /// Whether a write, a refusal or a list that has passed this node may contradict a response from a peer's cache.
+    fn knows_better(
+        &self,
+        request: &ClientRequest,
+        response: &HeaderMap,
+        freshness: Option<Freshness>,
+    ) -> bool {
+        let http = &request.http;
+        let listed = request.listed(response);
+        let max_age = self.records.write_times.max_age(http, listed, request.began.into_std());
+        self.records.may_be_outdated_at_peers(&http.key)
+            || freshness.is_some_and(|left| left.unconfirmed() >= max_age)
+            || listed == Listed::Other
     }
 
     /// Sends a request to the origin, or to a peer that has the origin.

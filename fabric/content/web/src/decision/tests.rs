@@ -56,6 +56,7 @@ pub(crate) fn cached(request: &Request, stored: Fields, coverage: Coverage) -> C
         freshness: None,
         has_permit: false,
         has_scope: false,
+        listed: Listed::Unknown,
         is_borrowed: false,
     }
 }
@@ -261,6 +262,7 @@ fn an_index_that_was_rolled_back_is_fetched_again() {
         freshness: None,
         has_permit: false,
         has_scope: false,
+        listed: Listed::Unknown,
         is_borrowed: false,
     };
     let verdict = |time| judge(&request, &cached, Probe::Conditional, status(304), &headers(&[time]));

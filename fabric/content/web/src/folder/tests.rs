@@ -169,7 +169,7 @@ fn a_confirmation_is_stored_and_ends_after_immutable_s_or_a_write() {
     assert_eq!([59, 60].map(|now| confirm(&reader, &record, time(now)).is_some()), [false, true]);
     let after = |access| is_confirmed(&reader, &Arc::clone(&record).with_access(access), time(10));
     assert_eq!([Access::Private, Access::Withdrawn].map(after), [true, false]);
-    assert!(!is_confirmed(&request("/lake/sets/a/latest", &[ALICE]), &record, time(10)));
+    assert!(!is_confirmed(&request("/lake/logs/1", &[ALICE]), &record, time(10)));
 }
 
 #[test]
@@ -188,6 +188,6 @@ fn a_peer_with_another_clock_gets_only_the_rest_of_a_confirmation() {
     let reader = request(FILE, &[ALICE]);
     let mut record = confirmed(&reader, &[]);
     record.confirmations.prepare_for_peer(time(100));
-    record.confirmations.receive(time(500));
+    record.confirmations.receive(time(500), Duration::MAX);
     assert_eq!([509, 510].map(|now| is_confirmed(&reader, &record, time(now))), [true, false]);
 }

@@ -1,12 +1,12 @@
 //! The permissions that an origin has given recently. They spare a revalidation (`remember_s`), or bridge an outage (`grace_s`).
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use http::HeaderMap;
+use http::{HeaderMap, header};
 use naming::{Digest, Name};
 use node_budget::limit;
 use parking_lot::Mutex;
@@ -14,13 +14,17 @@ use quick_cache::sync::Cache;
 
 use crate::decision::{Cached, Coverage, Selection};
 use crate::evidence::{Effects, Evidence, Grant};
+use crate::list::{self, ListedFile};
 use crate::outcome::CACHE_STATUS;
+use crate::permit::lists::{Listed, Lists};
 use crate::permit::{self, Class};
-use crate::{Request, Rules, fields, name, registry};
+use crate::{Request, Rules, fields, folder, name, proof, registry};
 
 /// Entries of each table. The least used ones are evicted.
 const MAX_PERMITS: usize = 16_384;
 const MAX_CONFIRMATIONS: usize = 100_000;
+/// The time for which a permission for a folder holds, unless `remember_s` is set.
+const FOLDER_TTL: Duration = Duration::from_secs(60);
 /// Maximum number of classes for which one scope has permissions. A further one replaces the oldest.
 const MAX_CLASSES: usize = 8;
 /// The number of slots that note writes. A write also ends the permits of the other paths in its slot.
@@ -45,8 +49,9 @@ pub struct Permits {
     remember: Duration,
     /// By the client's address and the [key](permit::key) of its request. `None` without `remember_s`.
     permits: Option<PermitTable>,
-    /// The permissions for repositories and folders. `None` without `remember_s`, or if the origin has neither.
+    /// The permissions for repositories and folders. `None` if the origin has neither, and for a registry without `remember_s`.
     scopes: Option<ScopeTable>,
+    lists: Lists,
     /// By the [fingerprint](Request::fingerprint) of a request. `None` without `grace_s`.
     confirmations: Option<Cache<Digest, Confirmed>>,
     /// Rises with each write through this node, and with each purge. Either ends all grace periods.
@@ -54,7 +59,7 @@ pub struct Permits {
     /// The generation that began with the last purge.
     purged: AtomicU64,
     /// The generation that began with the last write, by a hash of the path. Unlike a table of paths, it forgets no write.
-    /// It is empty without `remember_s`.
+    /// A reader whose list could not be read has a slot too. It is empty if no permission is remembered.
     written: Box<[AtomicU64]>,
 }
 
@@ -76,7 +81,7 @@ struct ClassPermit {
 /// The moment before a request went to the origin. A permission counts from then, not from the response.
 #[derive(Clone, Copy)]
 pub struct Stamp {
-    time: Instant,
+    pub(super) time: Instant,
     generation: u64,
 }
 
@@ -96,13 +101,17 @@ struct Confirmed {
 }
 
 impl Permits {
-    /// Creates empty tables. `remember` is the value of `remember_s`.
-    pub fn new(remember: Duration, rules: &Rules) -> Self {
+    /// Creates empty tables. `remember_s` is zero if the key is not set.
+    pub fn new(remember_s: Duration, rules: &Rules) -> Self {
+        let is_implied = remember_s.is_zero() && !rules.permission_folders.is_empty();
+        let remember = if is_implied { FOLDER_TTL } else { remember_s };
         let remembers = !remember.is_zero();
         let slots = if remembers { WRITE_SLOTS } else { 0 };
         Self {
             remember,
-            permits: remembers.then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
+            // A permit gives hits for files that may have changed, so only the key itself allows it.
+            permits: (!remember_s.is_zero()).then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
+            lists: Lists::default(),
             scopes: (remembers && rules.has_scopes()).then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
             confirmations: (!rules.grace.is_zero()).then(|| Cache::new(limit::scaled_len(MAX_CONFIRMATIONS))),
             generation: AtomicU64::new(0),
@@ -123,18 +132,63 @@ impl Permits {
 
     /// Ends all grace periods, and the permissions for the path of a cache key, with any query.
     pub fn note_write(&self, key: &Name) {
+        self.end_permissions(name::path_of(key.as_name()));
+    }
+
+    /// Notes the files in a reader's list. If the list could not be read, its earlier lists stop counting.
+    pub fn note_list(&self, request: &Request, reader: Reader, files: Option<&[ListedFile]>, stamp: Stamp) {
+        let lister = (reader.address, list::account(request));
+        match files {
+            Some(files) => self.lists.insert(lister, files, stamp),
+            None => self.end_permissions(lister),
+        }
+    }
+
+    /// Compares the version in the headers of a response with the reader's last list.
+    pub fn listed(&self, request: &Request, reader: Reader, response: &HeaderMap, now: Instant) -> Listed {
+        if !request.rules.reads_lists() || request.query().contains("versionId") {
+            return Listed::Unknown;
+        }
+        let lister = (reader.address, list::account(request));
+        let tag = response.get(header::ETAG).map_or(&[][..], |tag| tag.as_bytes());
+        match self.lists.compare(lister, name::path_of(request.key.as_name()), tag) {
+            Some((false, _)) => Listed::Other,
+            Some((true, stamp))
+                if !tag.is_empty()
+                    && self.holds(request, stamp, self.remember, now)
+                    && self.has_not_ended(lister, stamp) =>
+            {
+                Listed::Same
+            }
+            _ => Listed::Unknown,
+        }
+    }
+
+    /// Whether a permission still holds. A purge ends it, and so does a write to the request's path.
+    fn holds(&self, request: &Request, stamp: Stamp, ttl: Duration, now: Instant) -> bool {
+        now - stamp.time < ttl
+            && self.purged.load(Ordering::SeqCst) <= stamp.generation
+            && self.has_not_ended(name::path_of(request.key.as_name()), stamp)
+    }
+
+    /// Ends all grace periods, and what is remembered of a path or of a reader's lists.
+    fn end_permissions(&self, subject: impl Hash) {
         let generation = self.next_generation();
-        if let Some(slot) = self.write_slot(key) {
+        if let Some(slot) = self.write_slot(subject) {
             slot.fetch_max(generation, Ordering::SeqCst);
         }
+    }
+
+    fn has_not_ended(&self, subject: impl Hash, stamp: Stamp) -> bool {
+        self.write_slot(subject).is_some_and(|slot| slot.load(Ordering::SeqCst) <= stamp.generation)
     }
 
     fn next_generation(&self) -> u64 {
         self.generation.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    fn write_slot(&self, key: &Name) -> Option<&AtomicU64> {
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(name::path_of(key.as_name()));
+    fn write_slot(&self, subject: impl Hash) -> Option<&AtomicU64> {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(subject);
         self.written.get(hash as usize % WRITE_SLOTS)
     }
 
@@ -147,13 +201,7 @@ impl Permits {
         (now, time): (Instant, SystemTime),
     ) -> (Cached, Option<Arc<Permit>>) {
         let record = &selection.record;
-        let holds = |stamp: Stamp, ttl: Duration| {
-            let is_earlier = |change: &AtomicU64| change.load(Ordering::SeqCst) <= stamp.generation;
-            // A purge ends a permission, and so does a write to the request's path.
-            now - stamp.time < ttl
-                && is_earlier(&self.purged)
-                && self.write_slot(&request.key).is_some_and(is_earlier)
-        };
+        let holds = |stamp, ttl| self.holds(request, stamp, ttl, now);
         let permit =
             self.permits_of(reader).and_then(|permits| permits.get(&(reader.address, permit::key(request))));
         let permit = permit.filter(|permit| {
@@ -177,6 +225,7 @@ impl Permits {
             freshness: record.freshness.and_then(|freshness| freshness.at(time)),
             has_permit: permit.is_some(),
             has_scope,
+            listed: self.listed(request, reader, &record.headers, now),
             is_borrowed: false,
             selection,
             coverage,
@@ -238,8 +287,11 @@ impl Permits {
     }
 
     /// Whether a revalidation of this request would give a permit to other ranges of the same client.
-    pub fn would_share(&self, request: &Request, reader: Reader, selection: &Selection) -> bool {
+    pub fn would_share(&self, request: &Request, reader: Reader, cached: &Cached) -> bool {
+        let selection = &cached.selection;
         self.permits_of(reader).is_some()
+            && cached.listed != Listed::Other
+            && (!folder::has_file(request) || proof::current(request, cached).is_some())
             && selection.is_range
             && permit::may_use(request)
             && !request.is_signed()

@@ -46,8 +46,14 @@ pub(super) async fn candidate(
     }
     // The record gets this node's rules and clock.
     let mut record = sent.clone().adopted_by(http)?;
-    record.freshness = fetched.facts.freshness.map(|left| left.received(request.arrival()));
-    record.confirmations.receive(request.arrival());
+    let max_age = cache.records.write_times.max_age(
+        http,
+        request.listed(fetched.response.headers()),
+        request.began.into_std(),
+    );
+    let freshness = fetched.facts.freshness.filter(|left| left.unconfirmed() < max_age);
+    record.freshness = freshness.map(|left| left.received(request.arrival()));
+    record.confirmations.receive(request.arrival(), max_age);
     // The version of a download that has begun must not replace a newer one.
     let is_current = !fetch.is_continuation || known.is_none() && !predates_purge;
     let record = match known {

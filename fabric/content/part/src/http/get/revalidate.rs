@@ -123,7 +123,7 @@ pub(super) async fn revalidate(
     // The first of a client's concurrent ranges revalidates. The others then use its permit, if it has got one.
     let mut _turn = None;
     if cached.coverage == Coverage::Complete
-        && request.origin.permits.would_share(http, request.reader(), &cached.selection)
+        && request.origin.permits.would_share(http, request.reader(), cached)
     {
         let reader = HeaderValue::try_from(format!("permit {} {}", request.client, permit::key(http))).ok();
         _turn = Some(cache.locks.acquire(&http.key, reader.as_ref(), PERMIT_TIMEOUT).await);

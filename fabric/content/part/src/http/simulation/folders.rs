@@ -1,6 +1,8 @@
-//! With `permission_folders`, a reader gets only files of a folder that the store has recently allowed to that reader.
+//! With `permission_folders`, a reader gets only files of a folder that the store has recently allowed to that reader, and only
+//! versions that are known to be current.
 
 mod history;
+mod overwrites;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,23 +21,39 @@ use tokio::time::{Instant, sleep};
 
 use super::file::File;
 use super::fleet::{Fleet, LENGTH, ORIGIN};
-use super::object_store::{ObjectStore, signature};
+use super::object_store::{ObjectStore, entity_tag, signature};
 use super::web_server::REQUEST_ID;
 use super::{POOLED, SECOND, simulate, with_keys};
 use crate::http::{Caller, ClientRequest};
-use history::{Exchange, check};
+use history::{Exchange, Run, Settings};
 
 const KEYS: &str = "kind = 's3'\nhonor_max_age = true\nremember_s = 20\nimmutable_s = 600\n\
     immutable_paths = ['/lake/sets/*', '!*/latest']\npermission_folders = ['/lake/sets/*/']";
+/// The only key that a bucket needs.
+const ONE_KEY: &str = "kind = 's3'\npermission_folders = ['/lake/sets/*/']";
 /// The values of `remember_s` and `immutable_s` in [`KEYS`].
 const REMEMBER: Duration = Duration::from_secs(20);
 const IMMUTABLE_LIFETIME: Duration = Duration::from_secs(600);
+/// The times that hold with [`ONE_KEY`].
+const DEFAULT_REMEMBER: Duration = Duration::from_secs(60);
+const DEFAULT_LIFETIME: Duration = Duration::from_hours(7 * 24);
+/// The name of a table's file. No client overwrites it.
+const RANDOM_NAME: &str = "0c5e8f2a-7b1d-4c3e-9a6f-d41b2e7c8a90.parquet";
+const LIST: &str = "?list-type=2";
+/// A list that the node cannot read.
+const GARBLED_LIST: &str = "?list-type=2&garbled";
 /// The folders of the store. The last one is what a store without virtual hosts makes of `lake.HOST/sets/a/`.
 const FOLDERS: [&str; 6] =
     ["/lake/sets/a/", "/lake/sets/b/", "/lake/sets/a+b/", "/lake/sets/a b/", "/lake/live/", "/sets/a/"];
 /// The files of each folder, with their KMS keys.
-const FILES: [(&str, Option<&str>); 5] =
-    [("0", None), ("deep/1", None), ("latest", None), ("2", Some("red")), ("3", Some("blue"))];
+const FILES: [(&str, Option<&str>); 6] = [
+    ("0", None),
+    (RANDOM_NAME, None),
+    ("deep/1", None),
+    ("latest", None),
+    ("2", Some("red")),
+    ("3", Some("blue")),
+];
 const USERS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +86,8 @@ struct Call {
     query: &'static str,
     /// A further header.
     header: Option<(&'static str, &'static str)>,
+    /// The version in `If-Match`.
+    if_match: Option<u64>,
 }
 
 impl Connection {
@@ -87,7 +107,12 @@ impl Connection {
             path: path.to_owned(),
             query: "",
             header: None,
+            if_match: None,
         }
+    }
+
+    fn list(self) -> Call {
+        Call { query: LIST, ..self.get("/lake") }
     }
 }
 
@@ -100,6 +125,7 @@ impl Call {
         if let Some((name, value)) = self.header {
             headers.insert(name, value.parse().unwrap());
         }
+        headers.extend(self.if_match.map(|version| (header::IF_MATCH, entity_tag(version).parse().unwrap())));
         if self.session > 0 && self.login != Login::Anonymous {
             headers.insert("x-amz-security-token", self.session.into());
         }
@@ -182,12 +208,17 @@ fn vary(call: &mut Call, folder: &mut &'static str, random: &mut Rng) {
 }
 
 /// Returns a request of a client for a file in a folder. Some are unusual.
-fn random_call(usual: &Call, folder: &str, random: &mut Rng) -> Call {
+fn random_call(usual: &Call, folder: &str, store: &ObjectStore, random: &mut Rng) -> Call {
     let mut call = usual.clone();
+    if random.u32(..12) == 0 {
+        let query = if random.u32(..5) == 0 { GARBLED_LIST } else { LIST };
+        return Call { path: "/lake".to_owned(), query, is_virtual_hosted: false, ..call };
+    }
+    let file = FILES[random.usize(..FILES.len())].0;
+    let version = store.0.lock().objects[&format!("{folder}{file}")].file.version;
     let encode = |folder: &str| folder.replace('+', "%2B").replace(' ', "%20");
     let other = encode(FOLDERS[random.usize(..4)]);
     let other = other.trim_start_matches("/lake/sets/");
-    let file = FILES[random.usize(..FILES.len())].0;
     let mut folder = encode(folder);
     match random.u32(..48) {
         0..4 => call.method = Method::HEAD,
@@ -197,6 +228,7 @@ fn random_call(usual: &Call, folder: &str, random: &mut Rng) -> Call {
         13 => call.login = Login::Anonymous,
         14 => call.query = "?versionId=1",
         15 => call.query = "?x-id=GetObject",
+        16..19 if file == RANDOM_NAME => {}
         16..18 => call.method = Method::PUT,
         18 => call.method = Method::DELETE,
         19..22 => {
@@ -207,6 +239,7 @@ fn random_call(usual: &Call, folder: &str, random: &mut Rng) -> Call {
                 .concat()
         }
         24..28 => folder = "/lake/sets/a+b/".to_owned(),
+        28..34 => call.if_match = Some(version.saturating_sub(random.u64(..2))),
         _ => {}
     }
     call.path = format!("{folder}{file}");
@@ -217,7 +250,7 @@ fn random_call(usual: &Call, folder: &str, random: &mut Rng) -> Call {
     call
 }
 
-/// Changes a right or a file at the store, or restarts a node, or lets time pass.
+/// Changes a right or a file at the store, or drops a node's decoded records, or lets time pass.
 async fn disturb(fleet: &Fleet, store: &ObjectStore, random: &mut Rng) {
     let folder = FOLDERS[random.usize(..FOLDERS.len())];
     match random.u32(..200) {
@@ -238,7 +271,7 @@ async fn disturb(fleet: &Fleet, store: &ObjectStore, random: &mut Rng) {
     }
 }
 
-async fn read_at_random(fleet: &Fleet, mut random: Rng) {
+async fn read_at_random(fleet: &Fleet, mut random: Rng, settings: Settings) {
     let store = Arc::<ObjectStore>::default();
     fleet.server.become_store(Arc::clone(&store));
     store.0.lock().has_virtual_hosts = random.bool();
@@ -253,10 +286,10 @@ async fn read_at_random(fleet: &Fleet, mut random: Rng) {
     let client = async |mut random: Rng| {
         let mut usual = Connection::open(0).get("");
         let mut folder = FOLDERS[0];
-        for _ in 0..400 {
+        for _ in 0..150 {
             disturb(fleet, &store, &mut random).await;
             vary(&mut usual, &mut folder, &mut random);
-            let exchange = send(fleet, &store, random_call(&usual, folder, &mut random)).await;
+            let exchange = send(fleet, &store, random_call(&usual, folder, &store, &mut random)).await;
             if exchange.status == StatusCode::FORBIDDEN && random.u32(..4) == 0 {
                 usual.user = random.usize(..USERS);
                 usual.login = Login::Signed;
@@ -265,8 +298,15 @@ async fn read_at_random(fleet: &Fleet, mut random: Rng) {
             history.lock().push(exchange);
         }
     };
-    join_all((0..3).map(|_| client(random.fork()))).await;
-    let hits = check(&history.lock(), &store.0.lock());
+    let mut restarts = Vec::new();
+    for _ in 0..3 {
+        join_all((0..3).map(|_| client(random.fork()))).await;
+        let node = random.usize(..2) * 3;
+        sleep(SECOND).await;
+        fleet.restart(node);
+        restarts.push((node, Instant::now()));
+    }
+    let hits = Run { history: &history.lock(), store: &store.0.lock(), restarts, settings }.check();
     assert!(hits >= 10, "only {hits} signed requests were answered without the store");
 }
 
@@ -274,7 +314,22 @@ async fn read_at_random(fleet: &Fleet, mut random: Rng) {
 fn nobody_reads_a_folder_that_the_store_has_not_just_allowed_to_that_reader() {
     for seed in seeds(sized(8, 40)) {
         let placement = if seed % 2 == 0 { "" } else { POOLED };
-        simulate(seed, &format!("{KEYS}\n{placement}"), read_at_random);
+        let settings = Settings { remember: REMEMBER, lifetime: IMMUTABLE_LIFETIME, has_all_keys: true };
+        simulate(seed, &format!("{KEYS}\n{placement}"), async |fleet, random| {
+            read_at_random(fleet, random, settings).await
+        });
+    }
+}
+
+#[test]
+fn with_one_key_a_hit_is_a_version_that_is_known_to_be_current() {
+    for seed in seeds(sized(8, 40)) {
+        let placement = if seed % 2 == 0 { "" } else { POOLED };
+        let settings =
+            Settings { remember: DEFAULT_REMEMBER, lifetime: DEFAULT_LIFETIME, has_all_keys: false };
+        simulate(seed, &format!("{ONE_KEY}\n{placement}"), async |fleet, random| {
+            read_at_random(fleet, random, settings).await
+        });
     }
 }
 
@@ -311,6 +366,8 @@ fn a_later_run_at_any_node_needs_one_request_for_each_connection() {
             // The first `HEAD` gives no permission, so the first `GET` reaches the store too.
             assert_eq!([run(0, 2).await, run(3, 3).await, run(3, 4).await], [2; 3]);
             (0..6).for_each(|node| fleet.restart(node));
+            // A restarted node takes no earlier confirmation from the owners of pooled files, so each costs one `HEAD` and one `GET`.
+            assert!(run(0, 5).await <= if placement == POOLED { 24 } else { 2 });
             assert_eq!(run(0, 5).await, 2);
             sleep(IMMUTABLE_LIFETIME).await;
             assert!(run(0, 6).await >= 24);

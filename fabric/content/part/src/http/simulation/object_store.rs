@@ -1,8 +1,10 @@
-//! An origin like S3, with users, signatures, rights for folders and KMS keys. It logs its decisions.
+//! An origin like S3, with users, signatures, rights for folders and KMS keys, and lists. It logs its decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
 
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
@@ -28,6 +30,10 @@ pub(super) struct Contents {
     pub(super) log: BTreeMap<u64, Vec<(StatusCode, Instant)>>,
     /// The time at which each version was replaced or deleted.
     pub(super) ended: BTreeMap<u64, Instant>,
+    /// The version of each path in the list for a client's request, by its [`REQUEST_ID`].
+    pub(super) lists: BTreeMap<u64, BTreeMap<String, u64>>,
+    /// Whether anonymous clients may read all files.
+    pub(super) is_public: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -42,6 +48,10 @@ impl Object {
     pub(super) fn has_had_version(&self, version: u64) -> bool {
         version / VERSIONS_PER_FILE == self.file.version / VERSIONS_PER_FILE
     }
+}
+
+pub(super) fn entity_tag(version: u64) -> String {
+    format!("\"{version:040x}\"")
 }
 
 /// Returns the signature of a request. It covers the range.
@@ -89,7 +99,7 @@ impl Contents {
     fn decide(&mut self, request: &Outgoing) -> Result<(File, Reply), StatusCode> {
         let Outgoing { method, uri, headers, .. } = request;
         let path = self.resolve(headers[header::HOST].to_str().unwrap(), uri.path());
-        let user = authenticate(request).ok_or(StatusCode::FORBIDDEN)?;
+        let user = authenticate(request).or(self.is_public.then_some(0)).ok_or(StatusCode::FORBIDDEN)?;
         let object = *self.objects.get(&path).ok_or(StatusCode::NOT_FOUND)?;
         let may_use = |what| self.rights.contains(&(user, what));
         // Only user 0 has the right to read by version.
@@ -104,6 +114,9 @@ impl Contents {
         }
         if object.is_deleted {
             return Err(StatusCode::NOT_FOUND);
+        }
+        if headers.get(header::IF_MATCH).is_some_and(|tag| *tag != *entity_tag(object.file.version)) {
+            return Err(StatusCode::PRECONDITION_FAILED);
         }
         let mut reply = object.file.reply(method, headers);
         reply
@@ -134,14 +147,40 @@ fn authenticate(Outgoing { uri, headers, .. }: &Outgoing) -> Option<usize> {
     (login.split_once("Signature=")?.1 == signature(user, headers)).then_some(user)
 }
 
+fn id_of(request: &Outgoing) -> u64 {
+    request.headers[REQUEST_ID].to_str().unwrap().parse().unwrap()
+}
+
 impl ObjectStore {
+    /// Answers a request for the list of the bucket `lake`, which every user may have. With `garbled` in the query, its end is missing.
+    pub(super) fn list(&self, request: &Outgoing) -> Option<Response> {
+        let query = request.uri.query()?.strip_prefix("list-type=2")?;
+        let mut contents = self.0.lock();
+        if authenticate(request).is_none() && !contents.is_public {
+            return Some(StatusCode::FORBIDDEN.into_response());
+        }
+        let mut xml = "<ListBucketResult><EncodingType>url</EncodingType>".to_owned();
+        let mut versions = BTreeMap::new();
+        for (path, Object { file, is_deleted, .. }) in &contents.objects {
+            let (Some(key), false) = (path.strip_prefix("/lake/"), is_deleted) else { continue };
+            let key = key.replace('+', "%2B").replace(' ', "+");
+            let tag = entity_tag(file.version).replace('"', "&quot;");
+            write!(xml, "<Contents><Key>{key}</Key><ETag>{tag}</ETag><Size>1</Size></Contents>").unwrap();
+            versions.insert(path.clone(), file.version);
+        }
+        if !query.contains("garbled") {
+            xml += "</ListBucketResult>";
+        }
+        contents.lists.insert(id_of(request), versions);
+        Some(xml.into_response())
+    }
+
     /// Returns a file with the response for it, or the status of a response without one.
     pub(super) fn answer(&self, request: &Outgoing) -> Result<(File, Reply), StatusCode> {
         let mut contents = self.0.lock();
         let answer = contents.decide(request);
         let status = answer.as_ref().map_or_else(|status| *status, |(_, reply)| reply.status);
-        let id = request.headers[REQUEST_ID].to_str().unwrap().parse().unwrap();
-        contents.log.entry(id).or_default().push((status, Instant::now()));
+        contents.log.entry(id_of(request)).or_default().push((status, Instant::now()));
         answer
     }
 }

@@ -171,6 +171,11 @@ impl ServerPath {
         sleep(LATENCY).await;
         let store = self.server.0.lock().store.clone();
         if let Some(store) = store {
+            if let Some(list) = store.list(request) {
+                // Lists overtake each other and writes.
+                sleep(LATENCY * fastrand::u32(..8)).await;
+                return Ok(list);
+            }
             return Ok(match store.answer(request) {
                 Ok((file, reply)) => self.send_reply(file, reply, Behavior::Send),
                 Err(status) => status.into_response(),

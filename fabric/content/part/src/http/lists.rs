@@ -1,0 +1,39 @@
+//! Reads the lists of a bucket while they pass. They tell which cached versions are current.
+
+use std::time::Duration;
+
+use axum::body::HttpBody as _;
+use axum::http::StatusCode;
+use axum::response::Response;
+use fabric_web::{list, outcome};
+
+use super::cache::Cache;
+use super::message::response::{buffer, counted};
+use super::request::ClientRequest;
+
+/// Maximum time for which a list is held back.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Notes the versions in the response to a request for a list. The client gets no byte before that, because it may read files at once.
+pub(super) async fn note(cache: &Cache, request: &ClientRequest, response: &mut Response) {
+    if response.status() != StatusCode::OK {
+        return;
+    }
+    let files = read(cache, request, response).await;
+    request.origin.permits.note_list(&request.http, request.reader(), files.as_deref(), request.stamp);
+}
+
+async fn read(
+    cache: &Cache,
+    request: &ClientRequest,
+    response: &mut Response,
+) -> Option<Vec<list::ListedFile>> {
+    if outcome::is_unconfirmed(response.headers()) {
+        return None;
+    }
+    let max_bytes = list::MAX_BYTES as u64;
+    let memory = cache.reserve(response.body().size_hint().upper().unwrap_or(max_bytes).min(max_bytes))?;
+    let body = buffer(response, list::MAX_BYTES, TIMEOUT).await;
+    *response.body_mut() = counted(std::mem::take(response.body_mut()), memory);
+    list::files(&request.http, response.headers(), &body?)
+}
