@@ -15,11 +15,13 @@ ROWS = 320_000
 GROUP_ROWS = 80_000
 # The columns that the readers add up.
 SUMMED_COLUMNS = ["c3", "c9"]
+# The only pages that S3a.java reads, because it has no decoder.
+PLAIN_PAGES = {"compression": "none", "use_dictionary": False, "data_page_version": "1.0"}
 IMAGES = 600
 
 
 def write_table(folder: Path, source: random.Random) -> int:
-    """Returns the sum of `SUMMED_COLUMNS`. The pages have only plain values, so that S3a.java needs no decoder."""
+    """Returns the sum of `SUMMED_COLUMNS`."""
     folder.mkdir(parents=True)
     schema = pa.schema([pa.field(f"c{number}", pa.int32(), nullable=False) for number in range(COLUMNS)])
     total = 0
@@ -28,7 +30,7 @@ def write_table(folder: Path, source: random.Random) -> int:
         total += sum(sum(memoryview(values[name]).cast("i")) for name in SUMMED_COLUMNS)
         columns = [pa.Array.from_buffers(pa.int32(), ROWS, [None, pa.py_buffer(data)]) for data in values.values()]
         table = pa.table(columns, schema=schema)
-        pq.write_table(table, folder / f"{number}.parquet", row_group_size=GROUP_ROWS, compression="none", use_dictionary=False)
+        pq.write_table(table, folder / f"{number}.parquet", row_group_size=GROUP_ROWS, **PLAIN_PAGES)
     return total
 
 
