@@ -28,8 +28,3 @@
     content: "vfio-pci\n"
     dest: /etc/modules-load.d/smartswitch.conf
     mode: "0644"
-- name: Let the node use the cards
-  ansible.builtin.copy:
-    src: "{{ packet_path_package_sources }}/udev.rules"
-    dest: /etc/udev/rules.d/60-smartswitch.rules
-    mode: "0644"

@@ -9,5 +9,5 @@ packet_path_cards: >-
 packet_path_has_af_xdp: "{{ packet_path_beside_bridge | bool or packet_path_devices | select('match', 'net_af_xdp') | list | length > 0 }}"
 # The size of the pool of 2 MiB pages. `vm.nr_hugepages` counts pages of the default size, which may be 1 GiB.
 packet_path_pool: /sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages
-# The role copies the udev rule and the drop-in from the package's sources, because it runs before the package is installed.
+# The role copies the drop-in from the package's sources, so that a dry run works on a host without the package.
 packet_path_package_sources: "{{ role_path }}/../../../package"
