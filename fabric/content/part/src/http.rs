@@ -75,9 +75,10 @@ use fabric_content::Content;
 use fabric_content::pool::Placement;
 use fabric_content::read::{EXTENT_BYTES, SEEK_BYTES};
 use fabric_web::hub::Resource;
+use fabric_web::list::List;
 use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::registry::describe_blob;
-use fabric_web::{Outcome, Reason, cookies, decision, list, seek};
+use fabric_web::{Outcome, Reason, cookies, decision, seek};
 use futures_util::FutureExt as _;
 use node_budget::{Lane, limit};
 use node_part::http::OnDemand;
@@ -259,8 +260,10 @@ impl Web {
         let culprit = bypass.and_then(|(_, culprit)| culprit);
         response.headers_mut().append(CACHE_STATUS, outcome.cache_status(culprit.as_ref()));
         response.extensions_mut().insert(outcome);
-        if list::is_list(&request.http) && request.caller.uses_permits() {
-            Box::pin(lists::note(cache, request, &mut response)).await;
+        if let Some(list) = List::requested_by(&request.http)
+            && request.caller.uses_permits()
+        {
+            Box::pin(lists::note(cache, request, list, &mut response)).await;
         }
         if matches!(outcome, Outcome::Miss(_) | Outcome::Partial | Outcome::Bypass(_))
             && seek::may_answer_seek(response.headers())

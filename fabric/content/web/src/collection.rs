@@ -189,7 +189,7 @@ pub fn objects(xml: &[u8]) -> Result<(Vec<Member>, Option<String>), Malformed> {
 pub(crate) struct Page {
     /// Each object with its `ETag`, or with an empty text.
     pub(crate) objects: Vec<(Member, String)>,
-    is_truncated: Option<bool>,
+    pub(crate) is_truncated: Option<bool>,
     token: Option<String>,
 }
 

@@ -6,43 +6,104 @@ use std::io::Read as _;
 use flate2::read::MultiGzDecoder;
 use http::{HeaderMap, Method, header};
 use naming::Digest;
+use percent_encoding::percent_decode;
+use url::form_urlencoded;
 
 use crate::collection::read_page;
 use crate::{Request, name, vendor};
 
-/// Maximum length of a list, also after its decompression. A page has 1,000 keys of up to 1 KiB.
+/// Maximum length of a page, also after its decompression. S3's pages have 1,000 keys of up to 1 KiB.
 pub const MAX_BYTES: usize = 2 << 20;
-/// The parameters by which a list is recognized.
-const PARAMETERS: [&str; 6] = ["list-type", "prefix", "delimiter", "marker", "max-keys", "encoding-type"];
+/// Maximum number of files in a page.
+const MAX_FILES: usize = 10_000;
+/// Maximum length of the path of a bucket.
+const MAX_BUCKET_BYTES: usize = 256;
 
-/// A file in a list.
-#[derive(Debug, PartialEq, Eq)]
-pub struct ListedFile {
-    /// The path, spelled [as in cache keys](name::plain).
-    pub path: String,
-    /// The `ETag`. It is empty if the list has none.
-    pub tag: String,
+/// A page of a list. Its paths begin with the bucket, and are not percent-encoded, so that they sort as the store's keys do.
+#[derive(Debug, Default)]
+pub struct List {
+    /// The path of the bucket, with a slash at its end.
+    bucket: Vec<u8>,
+    prefix: Vec<u8>,
+    delimiter: String,
+    /// The page has only greater paths.
+    after: Vec<u8>,
+    /// Whether the page continues an earlier one, at a path that its token does not show.
+    is_continued: bool,
+    /// The last path, if a further page follows.
+    last: Option<Vec<u8>>,
+    /// The paths that `permission_folders` or `immutable_paths` cover, each with its `ETag`.
+    pub(crate) files: Vec<(Vec<u8>, String)>,
 }
 
-/// Whether a request asks for a list that can matter for later hits.
-pub fn is_list(request: &Request) -> bool {
-    let is_of_list = |parameter: &str| PARAMETERS.contains(&parameter.split('=').next().unwrap_or_default());
-    request.rules.reads_lists()
-        && request.method == Method::GET
-        && (request.path.ends_with('/') || request.query().split('&').any(is_of_list))
-}
+impl List {
+    /// Returns the page that a request asks for, still without files. Returns `None` for other requests, and if lists do not matter.
+    pub fn requested_by(request: &Request) -> Option<Self> {
+        if !request.rules.reads_lists() || request.method != Method::GET {
+            return None;
+        }
+        let mut list = None::<Self>;
+        for (name, value) in form_urlencoded::parse(request.query().as_bytes()) {
+            match &*name {
+                "prefix" => list.get_or_insert_default().prefix = value.as_bytes().to_vec(),
+                "delimiter" => list.get_or_insert_default().delimiter = value.into_owned(),
+                "marker" | "start-after" => list.get_or_insert_default().after = value.as_bytes().to_vec(),
+                "continuation-token" => list.get_or_insert_default().is_continued = !value.is_empty(),
+                "list-type" | "max-keys" | "encoding-type" => _ = list.get_or_insert_default(),
+                // These are lists of other things, and Azure's lists.
+                "versions" | "uploads" | "uploadId" | "comp" => return None,
+                _ => {}
+            }
+        }
+        let mut list = list?;
+        list.bucket = [path_of(request).trim_suffix(b"/"), b"/"].concat();
+        list.prefix = [&list.bucket[..], &list.prefix].concat();
+        list.after = [&list.bucket[..], &list.after].concat();
+        (list.bucket.len() <= MAX_BUCKET_BYTES).then_some(list)
+    }
 
-/// Returns the files of a list that `permission_folders` or `immutable_paths` cover. Returns `None` if the body is no such list.
-pub fn files(request: &Request, response: &HeaderMap, body: &[u8]) -> Option<Vec<ListedFile>> {
-    let bucket = std::str::from_utf8(name::path_of(request.key.as_name())).ok()?.trim_suffix('/');
-    let mut files = Vec::new();
-    for (object, tag) in read_page(&decode(response, body)?)?.objects {
-        let path = name::plain(&format!("{bucket}/{}", object.name.replace('%', "%25"))).into_owned();
-        if request.rules.may_spare_revalidations(&path) {
-            files.push(ListedFile { path, tag });
+    /// Takes the files from the body of the response. A page that cannot be read stays empty, and so outdates the earlier ones.
+    pub fn read(&mut self, request: &Request, response: &HeaderMap, body: &[u8]) {
+        let page = decode(response, body).and_then(|xml| read_page(&xml));
+        let Some(page) = page.filter(|page| page.objects.len() <= MAX_FILES) else { return };
+        let path = |key: &str| [&self.bucket, key.as_bytes()].concat();
+        let [first, last] = [page.objects.first(), page.objects.last()]
+            .map(|object| object.map(|(object, _)| path(&object.name)));
+        if page.is_truncated == Some(true) || self.is_continued && first.is_none() {
+            self.last = Some(last.unwrap_or_default());
+        }
+        if self.is_continued {
+            self.after = first.unwrap_or_default();
+        }
+        for (object, tag) in page.objects {
+            let path = path(&object.name);
+            let encoded = String::from_utf8_lossy(&path).replace('%', "%25");
+            if !tag.is_empty() && request.rules.may_spare_revalidations(&name::plain(&encoded)) {
+                self.files.push((path, tag));
+            }
         }
     }
-    Some(files)
+
+    /// Returns a path before which the page has none.
+    pub(crate) fn start(&self) -> &[u8] {
+        (&self.prefix).max(&self.after)
+    }
+
+    /// Whether a path from [`Self::start`] on is beyond the page, and so are all greater ones.
+    pub(crate) fn ends_before(&self, path: &[u8]) -> bool {
+        !path.starts_with(&self.prefix) || self.last.as_ref().is_some_and(|last| path > &last[..])
+    }
+
+    /// Whether the page would have a file with a path between its start and its end.
+    pub(crate) fn would_have(&self, path: &[u8]) -> bool {
+        let rest = String::from_utf8_lossy(path.trim_prefix(&self.prefix[..]));
+        path > &self.after[..] && (self.delimiter.is_empty() || !rest.contains(&self.delimiter))
+    }
+}
+
+/// Returns the path of a request as a [`List`] spells it.
+pub(crate) fn path_of(request: &Request) -> Cow<'_, [u8]> {
+    percent_decode(name::path_of(request.key.as_name())).into()
 }
 
 fn decode<'b>(response: &HeaderMap, body: &'b [u8]) -> Option<Cow<'b, [u8]>> {
@@ -84,18 +145,26 @@ mod tests {
         format!("<ListBucketResult>{entry}{rest}</ListBucketResult>")
     }
 
+    fn read(target: &str, fields: &[(&str, &str)], body: &[u8]) -> List {
+        let request = request(target);
+        let mut list = List::requested_by(&request).unwrap();
+        list.read(&request, &headers(fields), body);
+        list
+    }
+
     #[test]
-    fn lists_of_both_versions_are_recognized() {
+    fn only_lists_of_objects_are_recognized() {
         for (target, expected) in [
             ("/lake?list-type=2&prefix=sets", true),
-            ("/lake?encoding-type=url", true),
-            ("/lake/", true),
-            ("/lake/sets/a/1", false),
+            ("/lake/?encoding-type=url", true),
+            ("/lake/?location", false),
+            ("/lake?prefix=sets&versions", false),
+            ("/lake/sets/a/", false),
             ("/lake/sets/a/1?x-id=GetObject", false),
         ] {
-            assert_eq!(is_list(&request(target)), expected, "{target}");
+            assert_eq!(List::requested_by(&request(target)).is_some(), expected, "{target}");
         }
-        assert!(!is_list(&crate::request::tests::request("s3", "/lake/", &[])));
+        assert!(List::requested_by(&crate::request::tests::request("s3", "/lake?prefix=", &[])).is_none());
     }
 
     #[test]
@@ -107,19 +176,44 @@ mod tests {
             ("sets/a/x+%41&amp;ö", "", Some("/lake/sets/a/x%2B%2541%26%C3%B6")),
             ("logs/a/1", "", None),
         ] {
-            let expected =
-                path.map(|path| ListedFile { path: name::plain(path).into(), tag: "\"a\"".into() });
-            for list in ["/lake?prefix=", "/lake/?prefix="] {
-                let files = files(&request(list), &HeaderMap::new(), page(key, rest).as_bytes());
-                assert_eq!(files.unwrap().first(), expected.as_ref(), "{key}");
+            let expected = path.map(|path| (path_of(&request(path)).into_owned(), "\"a\"".to_owned()));
+            for target in ["/lake?prefix=", "/lake/?prefix="] {
+                assert_eq!(
+                    read(target, &[], page(key, rest).as_bytes()).files.first(),
+                    expected.as_ref(),
+                    "{key}"
+                );
             }
         }
     }
 
     #[test]
-    fn only_a_whole_list_is_read() {
-        let read =
-            |fields, body: &[u8]| files(&request("/lake/"), &headers(fields), body).map(|files| files.len());
+    fn a_page_speaks_only_of_its_own_range() {
+        let truncated = "<IsTruncated>true</IsTruncated>";
+        for (query, rest, expected) in [
+            ("prefix=sets%2Fa%2F", "", "1 3/4 7"),
+            ("prefix=sets/a/&delimiter=%2F", "", "1 7"),
+            ("prefix=sets/a/&start-after=sets/a/1", "", "3/4 7"),
+            ("prefix=sets/a/", truncated, "1 3/4"),
+            ("prefix=sets/a/&continuation-token=x", "", "7"),
+            ("prefix=sets/b/", "", ""),
+        ] {
+            let list = read(&format!("/lake?{query}"), &[], page("sets/a/5", rest).as_bytes());
+            let is_covered = |name: &&str| {
+                let path = format!("/lake/sets/a/{name}").into_bytes();
+                &path[..] >= list.start() && !list.ends_before(&path) && list.would_have(&path)
+            };
+            assert_eq!(
+                Vec::from_iter(["1", "3/4", "7"].into_iter().filter(is_covered)).join(" "),
+                expected,
+                "{query}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_whole_page_is_read() {
+        let count = |fields, body: &[u8]| read("/lake?prefix=", fields, body).files.len();
         let gzip = |text: &str| {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
             encoder.write_all(text.as_bytes()).unwrap();
@@ -127,9 +221,8 @@ mod tests {
         };
         let whole = page("sets/a/1", "");
         let compressed = &[("content-encoding", "gzip")][..];
-        assert_eq!(read(compressed, &gzip(&whole)), Some(1));
-        assert_eq!(read(compressed, &gzip(&page("sets/a/1", &" ".repeat(MAX_BYTES)))), None);
-        assert_eq!(read(&[], &whole.as_bytes()[..whole.len() - 1]), None);
-        assert_eq!(read(&[], b"<ListVersionsResult></ListVersionsResult>"), None);
+        assert_eq!(count(compressed, &gzip(&whole)), 1);
+        assert_eq!(count(compressed, &gzip(&page("sets/a/1", &" ".repeat(MAX_BYTES)))), 0);
+        assert_eq!(count(&[], &whole.as_bytes()[..whole.len() - 1]), 0);
     }
 }

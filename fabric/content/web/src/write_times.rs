@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use naming::Name;
 
 use crate::permit::Listed;
-use crate::{Request, Rules, folder, immutable, name};
+use crate::{Request, Rules, immutable, name};
 
 /// The number of slots. A write also counts for the other paths in its slot, so none is ever forgotten.
 const SLOTS: usize = 8192;
@@ -30,9 +30,7 @@ impl WriteTimes {
 
     /// Notes a write to the path of a cache key.
     pub fn note(&self, rules: &Rules, key: &Name, now: Instant) {
-        if std::str::from_utf8(name::path_of(key.as_name()))
-            .is_ok_and(|path| rules.may_spare_revalidations(path))
-        {
+        if is_covered(rules, key) {
             let seconds = u32::try_from((now - self.started).as_secs() + 1).unwrap_or(u32::MAX);
             self.slot(key).fetch_max(seconds, Ordering::SeqCst);
         }
@@ -40,8 +38,10 @@ impl WriteTimes {
 
     /// Returns the age from which a peer's confirmation of a version does not count. `asked` is a time before the request to the peer.
     pub fn max_age(&self, request: &Request, listed: Listed, asked: Instant) -> Duration {
-        let is_covered = folder::has_file(request) || immutable::is_declared(request);
-        if !is_covered || listed == Listed::Same || immutable::has_random_name(request) {
+        if !is_covered(&request.rules, &request.key)
+            || listed == Listed::Same
+            || immutable::has_random_name(request)
+        {
             return Duration::MAX;
         }
         let written = Duration::from_secs(self.slot(&request.key).load(Ordering::SeqCst).into());
@@ -52,6 +52,12 @@ impl WriteTimes {
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(name::path_of(key.as_name()));
         &self.slots[hash as usize % SLOTS]
     }
+}
+
+fn is_covered(rules: &Rules, key: &Name) -> bool {
+    rules.reads_lists()
+        && std::str::from_utf8(name::path_of(key.as_name()))
+            .is_ok_and(|path| rules.may_spare_revalidations(path))
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@ use std::time::Duration;
 use axum::body::HttpBody as _;
 use axum::http::StatusCode;
 use axum::response::Response;
-use fabric_web::{list, outcome};
+use bytes::Bytes;
+use fabric_web::list::{self, List};
+use fabric_web::outcome;
 
 use super::cache::Cache;
 use super::message::response::{buffer, counted};
@@ -15,25 +17,20 @@ use super::request::ClientRequest;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Notes the versions in the response to a request for a list. The client gets no byte before that, because it may read files at once.
-pub(super) async fn note(cache: &Cache, request: &ClientRequest, response: &mut Response) {
-    if response.status() != StatusCode::OK {
+pub(super) async fn note(cache: &Cache, request: &ClientRequest, mut list: List, response: &mut Response) {
+    if response.status() != StatusCode::OK || outcome::is_unconfirmed(response.headers()) {
         return;
     }
-    let files = read(cache, request, response).await;
-    request.origin.permits.note_list(&request.http, request.reader(), files.as_deref(), request.stamp);
+    if let Some(body) = whole_body(cache, response).await {
+        list.read(&request.http, response.headers(), &body);
+    }
+    request.origin.permits.note_list(&request.http, request.reader(), &list, request.stamp);
 }
 
-async fn read(
-    cache: &Cache,
-    request: &ClientRequest,
-    response: &mut Response,
-) -> Option<Vec<list::ListedFile>> {
-    if outcome::is_unconfirmed(response.headers()) {
-        return None;
-    }
+async fn whole_body(cache: &Cache, response: &mut Response) -> Option<Bytes> {
     let max_bytes = list::MAX_BYTES as u64;
     let memory = cache.reserve(response.body().size_hint().upper().unwrap_or(max_bytes).min(max_bytes))?;
     let body = buffer(response, list::MAX_BYTES, TIMEOUT).await;
     *response.body_mut() = counted(std::mem::take(response.body_mut()), memory);
-    list::files(&request.http, response.headers(), &body?)
+    body
 }

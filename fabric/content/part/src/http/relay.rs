@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use fabric_web::{decision, write};
+use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 
@@ -18,8 +19,8 @@ use super::request::ClientRequest;
 
 /// Sends a request to the origin as it came.
 pub(super) async fn relay(
-    cache: &Cache,
-    request: &ClientRequest,
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
     body: Body,
 ) -> Result<Fetched, UpstreamError> {
     if request.http.method.is_safe() {
@@ -31,8 +32,8 @@ pub(super) async fn relay(
 
 /// Relays a write, and invalidates the URLs that it has changed before the client learns of its success.
 async fn relay_write(
-    cache: &Cache,
-    request: &ClientRequest,
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
     mut body: Body,
 ) -> Result<Fetched, UpstreamError> {
     let bulk_delete = Arc::new(Mutex::new(Vec::new()));
@@ -47,15 +48,41 @@ async fn relay_write(
             }
         }));
     }
-    let relayed = cache.upstream.relay(request, body).await;
-    let response = relayed.as_ref().ok().map(|fetched| &fetched.response);
-    let status = response.map(Response::status);
-    let is_done = status.is_some_and(|status| status.is_success() || status.is_redirection());
+    let mut relayed = cache.upstream.relay(request, body).await;
+    let response = relayed.as_mut().ok().map(|fetched| &mut fetched.response);
+    let status = response.as_deref().map(Response::status);
     let no_headers = HeaderMap::new();
-    let headers = response.map_or(&no_headers, Response::headers);
-    let changed = write::changed(&request.http, &bulk_delete.lock(), headers);
+    let changed = write::changed(
+        &request.http,
+        &bulk_delete.lock(),
+        response.as_deref().map_or(&no_headers, Response::headers),
+    );
+    invalidate(cache, request, &changed, status).await;
+    // S3 answers a copy or the end of a multipart upload with 200 at once, and executes it while the body trickles.
+    if let Some(response) = response
+        && status == Some(StatusCode::OK)
+        && request.http.rules.reads_lists()
+        && !response.headers().contains_key(header::CONTENT_LENGTH)
+    {
+        let cache = Arc::clone(cache);
+        let request = Arc::clone(request);
+        let again = stream::once(async move { invalidate(&cache, &request, &changed, status).await });
+        let body = std::mem::take(response.body_mut()).into_data_stream();
+        *response.body_mut() = Body::from_stream(body.chain(again.filter_map(async |()| None)));
+    }
+    relayed
+}
+
+/// Invalidates the paths and queries of a write. `status` is `None` if its response was lost.
+async fn invalidate(
+    cache: &Cache,
+    request: &ClientRequest,
+    changed: &[(String, String)],
+    status: Option<StatusCode>,
+) {
+    let is_done = status.is_some_and(|status| status.is_success() || status.is_redirection());
     for (path, query) in changed {
-        for key in all_keys(request, &path, &query) {
+        for key in all_keys(request, path, query) {
             request.origin.permits.note_write(&key);
             cache.records.write_times.note(&request.http.rules, &key, now());
             if is_done {
@@ -68,5 +95,4 @@ async fn relay_write(
             }
         }
     }
-    relayed
 }

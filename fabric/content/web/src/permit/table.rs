@@ -1,6 +1,6 @@
 //! The permissions that an origin has given recently. They spare a revalidation (`remember_s`), or bridge an outage (`grace_s`).
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use quick_cache::sync::Cache;
 
 use crate::decision::{Cached, Coverage, Selection};
 use crate::evidence::{Effects, Evidence, Grant};
-use crate::list::{self, ListedFile};
+use crate::list::{self, List};
 use crate::outcome::CACHE_STATUS;
 use crate::permit::lists::{Listed, Lists};
 use crate::permit::{self, Class};
@@ -59,7 +59,7 @@ pub struct Permits {
     /// The generation that began with the last purge.
     purged: AtomicU64,
     /// The generation that began with the last write, by a hash of the path. Unlike a table of paths, it forgets no write.
-    /// A reader whose list could not be read has a slot too. It is empty if no permission is remembered.
+    /// It is empty if no permission is remembered.
     written: Box<[AtomicU64]>,
 }
 
@@ -132,16 +132,15 @@ impl Permits {
 
     /// Ends all grace periods, and the permissions for the path of a cache key, with any query.
     pub fn note_write(&self, key: &Name) {
-        self.end_permissions(name::path_of(key.as_name()));
+        let generation = self.next_generation();
+        if let Some(slot) = self.write_slot(key) {
+            slot.fetch_max(generation, Ordering::SeqCst);
+        }
     }
 
-    /// Notes the files in a reader's list. If the list could not be read, its earlier lists stop counting.
-    pub fn note_list(&self, request: &Request, reader: Reader, files: Option<&[ListedFile]>, stamp: Stamp) {
-        let lister = (reader.address, list::account(request));
-        match files {
-            Some(files) => self.lists.insert(lister, files, stamp),
-            None => self.end_permissions(lister),
-        }
+    /// Notes a page of a reader's list. `stamp` is from before its request.
+    pub fn note_list(&self, request: &Request, reader: Reader, list: &List, stamp: Stamp) {
+        self.lists.insert((reader.address, list::account(request)), list, stamp);
     }
 
     /// Compares the version in the headers of a response with the reader's last list.
@@ -151,44 +150,27 @@ impl Permits {
         }
         let lister = (reader.address, list::account(request));
         let tag = response.get(header::ETAG).map_or(&[][..], |tag| tag.as_bytes());
-        match self.lists.compare(lister, name::path_of(request.key.as_name()), tag) {
+        match self.lists.compare(lister, &list::path_of(request), tag) {
             Some((false, _)) => Listed::Other,
-            Some((true, stamp))
-                if !tag.is_empty()
-                    && self.holds(request, stamp, self.remember, now)
-                    && self.has_not_ended(lister, stamp) =>
-            {
-                Listed::Same
-            }
+            Some((true, stamp)) if self.holds(request, stamp, self.remember, now) => Listed::Same,
             _ => Listed::Unknown,
         }
     }
 
-    /// Whether a permission still holds. A purge ends it, and so does a write to the request's path.
+    /// Whether a permission or a list still holds. A purge ends it, and so does a write to the request's path.
     fn holds(&self, request: &Request, stamp: Stamp, ttl: Duration, now: Instant) -> bool {
+        let is_earlier = |change: &AtomicU64| change.load(Ordering::SeqCst) <= stamp.generation;
         now - stamp.time < ttl
-            && self.purged.load(Ordering::SeqCst) <= stamp.generation
-            && self.has_not_ended(name::path_of(request.key.as_name()), stamp)
-    }
-
-    /// Ends all grace periods, and what is remembered of a path or of a reader's lists.
-    fn end_permissions(&self, subject: impl Hash) {
-        let generation = self.next_generation();
-        if let Some(slot) = self.write_slot(subject) {
-            slot.fetch_max(generation, Ordering::SeqCst);
-        }
-    }
-
-    fn has_not_ended(&self, subject: impl Hash, stamp: Stamp) -> bool {
-        self.write_slot(subject).is_some_and(|slot| slot.load(Ordering::SeqCst) <= stamp.generation)
+            && is_earlier(&self.purged)
+            && self.write_slot(&request.key).is_some_and(is_earlier)
     }
 
     fn next_generation(&self) -> u64 {
         self.generation.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    fn write_slot(&self, subject: impl Hash) -> Option<&AtomicU64> {
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(subject);
+    fn write_slot(&self, key: &Name) -> Option<&AtomicU64> {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(name::path_of(key.as_name()));
         self.written.get(hash as usize % WRITE_SLOTS)
     }
 

@@ -2,17 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
 
+use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use futures_util::stream;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::file::{File, Reply};
 use super::web_server::REQUEST_ID;
 use crate::http::origin_client::client::Outgoing;
 
+const COPY_TIME: Duration = Duration::from_secs(10);
 /// The versions of different files are this far apart. So an `ETag` names one file.
 const VERSIONS_PER_FILE: u64 = 1000;
 
@@ -152,6 +158,19 @@ fn id_of(request: &Outgoing) -> u64 {
 }
 
 impl ObjectStore {
+    /// Answers a copy as S3 does: with 200 at once, and with the end of the body when the file has changed.
+    pub(super) fn copy(self: &Arc<Self>, request: &Outgoing) -> Option<Response> {
+        request.headers.get("x-amz-copy-source")?;
+        let store = Arc::clone(self);
+        let path = request.uri.path().to_owned();
+        let result = stream::once(async move {
+            sleep(COPY_TIME).await;
+            store.0.lock().change(&path, false);
+            Ok::<_, io::Error>("<CopyObjectResult/>")
+        });
+        Some(Body::from_stream(result).into_response())
+    }
+
     /// Answers a request for the list of the bucket `lake`, which every user may have. With `garbled` in the query, its end is missing.
     pub(super) fn list(&self, request: &Outgoing) -> Option<Response> {
         let query = request.uri.query()?.strip_prefix("list-type=2")?;

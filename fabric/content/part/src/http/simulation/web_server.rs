@@ -171,6 +171,9 @@ impl ServerPath {
         sleep(LATENCY).await;
         let store = self.server.0.lock().store.clone();
         if let Some(store) = store {
+            if let Some(copy) = store.copy(request) {
+                return Ok(copy);
+            }
             if let Some(list) = store.list(request) {
                 // Lists overtake each other and writes.
                 sleep(LATENCY * fastrand::u32(..8)).await;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use tokio::time::sleep;
 
 use super::{Call, Connection, FOLDERS, KEYS, Login, ONE_KEY, send};
@@ -93,5 +93,42 @@ fn a_restarted_node_takes_no_version_from_a_peer_that_it_has_overwritten() {
         fleet.restart(3);
         sleep(SECOND).await;
         checkpoint.load(3, &[Method::HEAD, Method::GET]).await;
+    });
+}
+
+#[test]
+fn a_file_that_the_next_list_lacks_is_no_hit() {
+    with_checkpoints(async |checkpoint| {
+        let Checkpoint { fleet, store, login } = &checkpoint;
+        checkpoint.list(0).await;
+        checkpoint.load(0, &[Method::GET]).await;
+        paths().skip(1).for_each(|path| store.0.lock().change(&path, true));
+        checkpoint.list(0).await;
+        for path in paths().skip(1) {
+            let connection = Connection::open(0);
+            let get = |path| send(fleet, store, Call { login: *login, ..connection.get(path) });
+            let remaining = paths().next().unwrap();
+            assert_eq!(
+                [get(&remaining).await.status, get(&path).await.status],
+                [StatusCode::OK, StatusCode::NOT_FOUND]
+            );
+        }
+    });
+}
+
+#[test]
+fn a_write_counts_from_the_end_of_its_response() {
+    with_checkpoints(async |checkpoint| {
+        let Checkpoint { fleet, store, .. } = &checkpoint;
+        let path = paths().last().unwrap();
+        let header = Some(("x-amz-copy-source", "/lake/new"));
+        let copy = send(fleet, store, Call { method: Method::PUT, header, ..Connection::open(0).get(&path) });
+        let read_meanwhile = async {
+            sleep(SECOND).await;
+            checkpoint.list(0).await;
+            checkpoint.load(0, &[Method::GET]).await;
+        };
+        tokio::join!(copy, read_meanwhile);
+        checkpoint.load(0, &[Method::GET]).await;
     });
 }
