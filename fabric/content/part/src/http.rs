@@ -111,7 +111,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The HTTP cache of this node.
 pub(crate) struct Web {
     pub(crate) origins: Arc<HttpOrigins>,
-    /// Limits the bytes that other nodes get, also those of folders and HDFS.
+    /// Limits the bandwidth toward other nodes. The limit also covers bytes from folders and HDFS.
     pub(crate) peer_limiter: Arc<Limiter>,
     /// Counts the transfers that an upgrade would cut. Each upload between nodes and each intercepted request holds a reference.
     pub(crate) fragile: Arc<()>,
@@ -166,7 +166,7 @@ impl Web {
         let mut before = self.cache.store.drive_state();
         loop {
             tokio::time::sleep(DRIVE_PAUSE).await;
-            // While a single drive is out of use, no list is made.
+            // With only one drive, no list of cached ranges is made while it is out of use, so none can be outdated.
             if std::mem::replace(&mut before, self.cache.store.drive_state()) != before && count > 1 {
                 self.forget_misses();
             }
@@ -179,7 +179,7 @@ impl Web {
         _ = tokio::time::timeout(SAVE_TIMEOUT, self.cache.records.repeat_invalidations()).await;
     }
 
-    /// Drops the lists of cached ranges, which may have missed a drive.
+    /// Drops the in-memory lists of cached ranges, because they may lack the ranges on a drive that was out of use.
     pub(crate) fn forget_misses(&self) {
         self.cache.content.objects().forget_lists();
     }
@@ -283,7 +283,7 @@ impl Web {
     }
 }
 
-/// Adds the facts about a request to those about its response.
+/// Builds a [`PeerResponse`], and completes its `facts` with those that depend on the request.
 fn with_facts(request: &ClientRequest, response: Response, mut facts: PeerFacts) -> PeerResponse {
     // A node without the origin has its pages rewritten by its peer.
     facts.may_be_rewritten |= !request.origin.is_own();

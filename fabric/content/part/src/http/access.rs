@@ -31,7 +31,7 @@ pub(crate) struct Permission {
     selection: Selection,
     /// `None` if the permission rests on a response.
     proof: Option<Proof>,
-    /// The lifetime that was left, if there is a proof.
+    /// The remaining TTL at the time of the check. `None` if the permission rests on a response.
     freshness: Option<Freshness>,
 }
 
@@ -53,7 +53,7 @@ impl Permission {
     }
 }
 
-/// A cached response, with all that the node remembers about its reader.
+/// A cached response, with its cached ranges and the permit of the client that requests it.
 #[derive(Clone)]
 pub(crate) struct CacheEntry {
     pub(crate) cached: Cached,
@@ -120,7 +120,7 @@ impl AccessCache {
         Some(permission)
     }
 
-    /// Whether a selection whose start is cached can be served alone. A later gap would cut the response if the origin refuses it.
+    /// Whether the selection is not superseded, and has no gap beyond the lookahead. The origin might refuse to fill a gap, and so cut the response.
     async fn needs_no_origin(&self, request: &ClientRequest, selection: &Selection) -> bool {
         let Selection { record, range, .. } = selection;
         !self.records.is_superseded(&request.http, record).await
@@ -148,7 +148,7 @@ impl AccessCache {
         grant.map(|grant| Permission { selection: grant.selection, proof: None, freshness: None })
     }
 
-    /// Changes the records of a request's URL. Each write that opens a record passes `began`, so that a later purge wins.
+    /// Applies a change to the records of a request's URL. Writes that can grant access pass the request's arrival time, so a later purge wins.
     async fn apply(&self, request: &Arc<ClientRequest>, change: Change, keep: Option<Keep>) {
         let ClientRequest { http, began, .. } = &**request;
         let records = &self.records;

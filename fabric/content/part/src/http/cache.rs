@@ -15,7 +15,7 @@ use super::upstream::Forwarder;
 use crate::tables::{NameTable, name_table};
 use lock::CacheLocks;
 
-/// The memory for the commits of revisions: about 2,500.
+/// Memory limit of [`Cache::commits`], enough for about 2,500 entries.
 const COMMIT_BYTES: u64 = 1 << 20;
 
 pub(super) struct Cache {
@@ -29,7 +29,7 @@ pub(super) struct Cache {
     pub(super) upstream: Forwarder,
     /// The commit in each cached description of a hub's revision, by the name of its object.
     pub(super) commits: NameTable<Option<String>>,
-    /// The length up to which a whole object is fetched to its end although its readers have left. It limits an index too.
+    /// Maximum length of an object whose download goes on after its readers have left. Also the maximum length of a cached index.
     pub(super) max_unattended: u64,
 }
 

@@ -12,7 +12,7 @@ pub(crate) enum Caller {
     Node,
     /// Work that nobody waits for. It uses no client's permits, and does not count as a client's traffic.
     Background {
-        /// The nodes that have passed on the request which has caused it.
+        /// The nodes that forwarded the request which caused this work.
         hops: Vec<NodeId>,
     },
     /// Another node.
@@ -52,9 +52,9 @@ pub(super) enum Role {
 /// The versions that a peer may send [by name](fabric_web::proof::for_peer).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ByName {
-    /// None. The peer revalidates.
+    /// No version. The peer must authorize the request as it does for a client.
     Never,
-    /// The one that the peer has.
+    /// Whichever version the peer has cached.
     Any,
     /// Only this [version](fabric_web::Body::version).
     Version(Digest),
@@ -72,7 +72,7 @@ impl Caller {
         })
     }
 
-    /// Makes a peer get the whole body, and not by name. Other callers always do.
+    /// Clears a peer's stripe, owner and `by_name`, so that it gets the whole body with the usual authorization, as other callers do.
     pub(super) fn ask_for_whole_body(&mut self) {
         if let Self::Peer(peer) = self {
             peer.stripe = None;

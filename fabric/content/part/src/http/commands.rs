@@ -37,7 +37,7 @@ pub(crate) struct CachedEntry {
 }
 
 impl ClientRequest {
-    /// Returns the last rate limit of this request's origin.
+    /// Returns the shared slot that holds the last rate limit of this request's origin.
     pub(crate) fn last_rate_limit(&self) -> Arc<LastRateLimit> {
         Arc::clone(&self.origin.state.last_rate_limit)
     }
@@ -61,7 +61,7 @@ impl Web {
         Some((self.source(request, record).await.object.clone(), records))
     }
 
-    /// Whether the body for a request lacks a strong validator. The record of such a body is stored only after its last byte.
+    /// Whether a request has no record, or one without a strong validator. The record of such a body is stored only after its last byte.
     pub(crate) async fn is_index(&self, request: &ClientRequest) -> bool {
         self.cache
             .records
@@ -201,7 +201,7 @@ async fn keys_below(store: &dyn Store, request: &ClientRequest) -> Option<BTreeS
         for own in own() {
             let origin = own.prefix(ORIGIN);
             keys.extend(names_in_folder(store, origin, &folder).await?.iter().map(key));
-            // A very long path stands in its key as a digest, so it may belong to this folder.
+            // The key of a very long path has only the path's digest. Any such path may be in this folder, so all of them are included.
             for path in digest_paths(store, origin).await? {
                 keys.extend(store.names_below(path.as_name()).await?.iter().map(key));
             }
@@ -216,7 +216,7 @@ async fn names_in_folder(store: &dyn Store, origin: NameRef<'_>, folder: &str) -
     if folder.is_empty() {
         return store.names_below(origin).await;
     }
-    // The character after the slash is 0.
+    // `0` follows `/` in ASCII, so this range has exactly the paths that begin with `folder/`.
     let [low, high] = ['/', '0'].map(|last| format!("{folder}{last}"));
     let mut names = BTreeSet::new();
     for path in store.children(origin, low.as_bytes(), Some(high.as_bytes())).await? {

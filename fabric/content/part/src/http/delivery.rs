@@ -29,7 +29,7 @@ fn count(request: &ClientRequest, from: FetchedFrom, bytes: &Bytes) {
     }
 }
 
-/// Returns a response whose body has passed [`deliver`].
+/// Builds the response for a body from [`deliver`]. If the body has source frames, `Content-Length` moves to the header [`SOURCES`].
 pub(super) fn respond(
     request: &ClientRequest,
     status: StatusCode,
@@ -73,7 +73,7 @@ pub(super) fn pass(request: &Arc<ClientRequest>, response: Response, from: Fetch
     response
 }
 
-/// Passes a response on that is not cached, for this reason.
+/// Passes a response on without caching it, and reports it as a bypass for `reason`.
 pub(super) fn bypass(request: &Arc<ClientRequest>, fetched: Fetched, reason: Reason) -> CacheResponse {
     CacheResponse::new(Outcome::Bypass(reason), pass(request, fetched.response, fetched.from))
 }

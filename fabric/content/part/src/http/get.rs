@@ -8,8 +8,8 @@
 //! | `adopt` | takes a body that a peer sends by name |
 //! | `store`, `index` | caches a new response while it passes |
 //! | `respond` | makes the response |
-//! | `peer` | the entry for the requests of other nodes |
-//! | `background` | the entry for revalidations that no client waits for |
+//! | `peer` | the entry point for the requests of other nodes |
+//! | `background` | revalidations that no client waits for |
 //! | `repeat` | repeats a failed request before stale content stands in |
 //! | `running_time` | a timeout that a freeze of the node does not use up |
 
@@ -55,13 +55,13 @@ enum Phase {
     Revalidate(Candidate),
     /// Send the request to the nearest source: a peer, or the origin.
     Fetch(Fetch),
-    /// Send the request straight to the origin. It is a miss for this reason.
+    /// Send the request straight to the origin. The [`Reason`] is that of the miss.
     FetchDirectly(Reason),
-    /// Cache a new response, which is a miss for this reason. Equal requests wait for the lock until they can find its record.
+    /// Cache a new response. The [`Reason`] is that of the miss. The lock is held until equal requests can find the new record.
     Store(Box<Fetched>, Reason, Option<CacheLock>),
     /// Answer with bytes of the cache. This needs a permission.
     Serve(Serve),
-    /// Answer with a response that cannot be cached, for this reason.
+    /// Pass on a response that cannot be cached. The [`Reason`] says why.
     Pass(Box<Fetched>, Reason),
     /// Answer without the cached bytes, which cannot be read.
     Recover(ReadError),
@@ -70,7 +70,7 @@ enum Phase {
 
 /// Takes a request from one phase to the next. `misses` counts its visits to [`Phase::Lock`].
 async fn step(cache: &Arc<Cache>, request: &Arc<ClientRequest>, phase: Phase, misses: &mut usize) -> Phase {
-    // The futures of a miss are large. In boxes, they cost a hit nothing.
+    // The futures of a miss are large. They are boxed so that they do not enlarge the future of a hit.
     match phase {
         Phase::Lookup(wait) => lookup::next_phase(cache, request, lookup::lookup(cache, request).await, wait),
         Phase::Lock(miss) => {
@@ -104,7 +104,7 @@ async fn run(cache: &Arc<Cache>, request: &Arc<ClientRequest>, mut phase: Phase)
     }
 }
 
-/// Chooses the entry for a request: that of peers, or that of clients.
+/// Runs the phases from `phase` on, with the loop for peers or the one for clients.
 async fn enter(cache: &Arc<Cache>, request: &Arc<ClientRequest>, phase: Phase) -> Answer {
     match request.caller.peer() {
         Some(peer) => Box::pin(peer::run(cache, request, peer, phase)).await,
@@ -112,7 +112,7 @@ async fn enter(cache: &Arc<Cache>, request: &Arc<ClientRequest>, phase: Phase) -
     }
 }
 
-/// Answers a request that may use the cache. Repeats it after a transient failure, if direct access would have had its response by then.
+/// Answers a request that may use the cache. Retries transient failures, but only once the origin has answered this request before.
 pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> Answer {
     let attempt = || async move {
         let answer = enter(cache, request, Phase::Lookup(None)).await;

@@ -41,7 +41,7 @@ pub(super) async fn answer(
             needed_check(cache, request, resource, served.response.status(), served.response.headers()).await
     {
         let checking = tokio::spawn(timeout(STALL, run_check(Arc::clone(cache), Arc::new(check))));
-        // A model is ready for an outage when its prefetch ends. Other clients do not wait for that.
+        // A prefetch waits for the check, so that public files are marked as public by the time it ends. Clients do not wait.
         if request.caller.is_this_node() {
             _ = checking.await;
         }
@@ -148,7 +148,7 @@ async fn needed_check(
 ) -> Option<ClientRequest> {
     let mut check = request.anonymous(&request.http.path, request.http.query.as_deref())?;
     let known = cache.records.lookup(&check.http).await;
-    // Users share the bytes of a file, so a `HEAD` settles it. Each user has a listing of their own.
+    // All users share the bytes of a file, so a `HEAD` is enough. A listing differs by user, so its anonymous body must be fetched.
     let needs_body = status == StatusCode::OK && (resource.kind != Kind::File || body::is_empty(response));
     let refused = request.origin.server.as_ref()?.private.get(&scope(resource));
     let is_needed = match &known {
@@ -184,7 +184,7 @@ async fn run_check(cache: Arc<Cache>, check: Arc<ClientRequest>) -> Option<()> {
         .await
         .into_lock()?;
     let CacheResponse { response, .. } = get::answer(&cache, &check).await.ok()?;
-    // Anonymous clients share their rate limit with these checks.
+    // A 429 pauses the checks too, because they use up the rate limit of anonymous clients.
     if is_denied(response.status()) || response.status() == StatusCode::TOO_MANY_REQUESTS {
         check.origin.server.as_ref()?.private.insert(scope(Resource::of(&check.http)?), Instant::now());
     }
@@ -198,7 +198,7 @@ fn is_denied(status: StatusCode) -> bool {
     is_refusal(status) && status != StatusCode::NOT_FOUND
 }
 
-/// Returns the name of the resources that count as private for a while, once one of them has refused a check.
+/// Returns the key for all resources of one kind in one repository. After a refused check, they count as private for [`RECHECK`].
 fn scope(resource: Resource<'_>) -> String {
     format!("{:?} {}", resource.kind, resource.repository)
 }

@@ -13,7 +13,7 @@ use super::cache::Cache;
 use super::message::response::{buffer, counted};
 use super::request::ClientRequest;
 
-/// Maximum time for which a list is held back.
+/// Maximum time for which a bucket listing is buffered before the client gets it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Notes the versions in the response to a request for a list. The client gets no byte before that, because it may read files at once.

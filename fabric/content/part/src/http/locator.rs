@@ -12,7 +12,7 @@ use super::records::Records;
 use super::request::ClientRequest;
 use super::slices;
 
-/// The bytes that are looked up before the response to a seek begins. Later gaps are fetched on the way.
+/// Number of bytes that are looked up in the cache before the response to a seek begins. Later gaps are fetched while it is sent.
 const SEEK_LOOKAHEAD: u64 = 64 * CHUNK_LEN;
 
 /// Returns the number of selected bytes that are looked up before their response begins.
@@ -59,7 +59,7 @@ impl Locator {
         self.records.all(&request.origin.digest_name(digest)?).await.next()
     }
 
-    /// Returns how many of the selected bytes are cached. Looks at the first `lookahead` bytes.
+    /// Returns the coverage of a selection: whether all, some or none of it is cached. Looks at the first `lookahead` bytes.
     pub(super) async fn locate(
         &self,
         request: &ClientRequest,
@@ -78,14 +78,14 @@ impl Locator {
                 return CachedRanges { verified: Some(verified.object.clone()), ..ranges };
             }
         }
-        // If the store has lost that body since, its reader fetches it before the response begins.
+        // Loading the record has just listed the whole body, so skip the lookup. If it was evicted since, it is fetched before the response begins.
         if self.records.take_listed_body(&request.http.key, record) {
             return Coverage::Complete.into();
         }
         self.coverage(request, &record.object, selection, lookahead).await
     }
 
-    /// Returns the coverage of the first slice. The owners of the others answer for themselves.
+    /// Returns the coverage of only the first slice of a pooled body. The other slices are looked up at their owners.
     async fn pooled_coverage(
         &self,
         request: &ClientRequest,

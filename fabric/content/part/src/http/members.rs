@@ -8,7 +8,7 @@ use crate::peer::neighbours::Neighbours;
 pub(super) trait Members: Directory {
     /// Whether this is the node's own id.
     fn is_this(&self, node: NodeId) -> bool;
-    /// Returns those of `nodes` that live, without this one. The nearest come first.
+    /// Returns the live nodes among `nodes`, without this node. The nearest come first.
     fn living(&self, nodes: &[NodeId]) -> Vec<NodeId>;
     /// Returns the names below `prefix` that nodes have published for their origins, each with its node.
     fn origins(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)>;

@@ -5,7 +5,7 @@
 //! | `exchange`, `redirect` | one request with the origin's rules: redirects, digests and links |
 //! | `login` | the node's own tokens for a registry |
 //! | `refreshes` | the queue of background revalidations |
-//! | `health`, `recent` | the circuit breaker for requests, and recent problems for the status |
+//! | `health`, `recent` | the circuit breaker for requests, and recent problems for `smartswitch status` |
 //! | `loops` | finds origins whose `url` leads back to a node |
 //! | `outage` | tells a lasting failure from a single error |
 //! | `breaker` | the circuit breaker for connections to a registry |

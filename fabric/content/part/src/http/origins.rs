@@ -43,16 +43,16 @@ use registries::Patterns;
 
 /// An HTTP origin.
 pub(crate) struct HttpOrigin {
-    /// The name in front of its paths.
+    /// The origin's name, as in `/NAME/PATH`.
     pub(super) name: String,
-    /// The same at all nodes that have the origin.
+    /// Identifies the origin in cache keys and between nodes. It is the same at all nodes that have the origin.
     pub(super) identity: Digest,
     /// The identity in the cache keys of [earlier releases](super::earlier). It differs if the `url` has credentials.
     pub(super) former_identity: Digest,
-    /// The same for all origins that share bodies with equal digests.
+    /// Identifies the group of origins that share cached bodies with equal digests.
     group: Digest,
     pub(super) rules: Arc<Rules>,
-    /// The CA of which each reader needs a certificate.
+    /// The CA that must have issued each client's certificate, if the origin demands one.
     pub(super) client_ca: Option<ClientCa>,
     /// `None` if only other nodes have the origin.
     pub(super) server: Option<Server>,
@@ -102,7 +102,7 @@ impl HttpOrigin {
         self.server.is_some()
     }
 
-    /// Notes for the status that a response was served stale.
+    /// Notes for `smartswitch status` that a response was served stale.
     pub(super) fn note_stale(&self, reason: Reason) {
         let (cause, remedy) = match reason {
             Reason::Timeout => {
@@ -142,7 +142,7 @@ impl HttpOrigin {
         )
     }
 
-    /// Returns the name under which the body with a digest is noted once it is checked.
+    /// Returns the key of the record that points to the verified body with this digest.
     pub(super) fn digest_name(&self, digest: Option<Sha256>) -> Option<Name> {
         name::of_digest(&self.group, digest?).ok()
     }
@@ -197,7 +197,7 @@ pub(crate) struct HttpOrigins {
     unlisted_requests: AtomicU64,
     unlisted: Recent,
     states: Mutex<BTreeMap<String, Arc<State>>>,
-    /// It has the folders too.
+    /// The response counters of all origins, including those that are folders.
     pub(crate) responses: ResponseTable,
     dialer: Box<dyn Dialer>,
     clock: WallClock,

@@ -20,9 +20,9 @@ use super::request::ClientRequest;
 const ENCODER_BYTES: u64 = 512 << 10;
 /// The memory of a gzip decoder with its buffers, and of one rewritten piece. If the budget lacks it, a page waits.
 const DECODER_BYTES: u64 = 256 << 10;
-/// Pages that are decompressed at a time while the budget is used up.
+/// Maximum number of pages that are decompressed at a time while the memory budget is used up.
 const LANE_SLOTS: usize = 16;
-/// Pages may take this fraction of the budget, so that slow readers leave the rest to downloads.
+/// Page decoders may take `1 / LANE_DIVISOR` of the memory budget, so that slow readers leave the rest to downloads.
 const LANE_DIVISOR: u64 = 4;
 /// A page fails after waiting this long for the memory of its decoder.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -52,7 +52,7 @@ impl Rewrite {
             return None;
         }
         let client_accepts_gzip = fields::accepts(&request.http.headers, header::ACCEPT_ENCODING, &GZIP);
-        // AWS's clients sign `Accept-Encoding: identity`.
+        // AWS clients sign `Accept-Encoding: identity`, so asking for gzip would break the signature.
         let asks_for_gzip = client_accepts_gzip || !request.http.is_signed();
         let encoding = if asks_for_gzip { GZIP.clone() } else { HeaderValue::from_static("identity") };
         request.http.headers.insert(header::ACCEPT_ENCODING, encoding);
@@ -76,7 +76,7 @@ impl Rewrite {
             None
         };
         let Some(rewriter) = rewriter else { return };
-        // This covers the decoder too, so that a page holds nothing while it waits.
+        // Reserve for the encoder and the decoder at once, so that a page never holds one reservation while it waits for the other.
         let mut encoder_memory = None;
         if is_gzip && self.client_accepts_gzip {
             encoder_memory = decoders.try_reserve(ENCODER_BYTES + DECODER_BYTES, Priority::Speed);

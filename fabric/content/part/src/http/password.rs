@@ -37,9 +37,9 @@ pub(super) fn is_withheld(origins: &HttpOrigins, request: &ClientRequest) -> boo
     let Some(server) = &request.origin.server else { return false };
     let decides_here = match request.caller {
         Caller::Client => true,
-        // The operator has given this password for this origin.
+        // The node's own requests have a password that the operator has given for this very origin.
         Caller::Node | Caller::Background { .. } => false,
-        // Only a peer with the origin's section wants pages as the origin sent them.
+        // A peer that sets `wants_original` has the origin's section, and so has decided already.
         Caller::Peer(_) => !request.wants_original,
     };
     decides_here

@@ -36,7 +36,7 @@ pub(crate) async fn serve_requests(mut streams: mpsc::Receiver<IncomingStream>, 
     }
 }
 
-/// An error resets the stream, which tells the other node.
+/// Answers the request on one stream. An error resets the stream, so that the other node sees the failure.
 async fn serve_one(stream: IncomingStream, web: Arc<Web>, uploads: Lane) -> Result<(), BoxError> {
     let mut header = RequestHeader::decode(stream.opening)?;
     header.hops.push(stream.from.get());
@@ -75,7 +75,7 @@ async fn serve_over_tcp(sender: ChunkSender, web: Arc<Web>, header: RequestHeade
 }
 
 pub(super) async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) -> PeerResponse {
-    // With status 502 the asking node would serve what it has cached of the former origin.
+    // The status is 421, because after a 502 the asking node would serve stale content of an origin that is gone.
     let unknown = || {
         (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
             .into_response()
@@ -102,7 +102,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
         if role != Role::Client {
             return None;
         }
-        // The asker has no other path to the origin.
+        // This node may have missed a purge, but the peer has no other path to the origin. So relay the request past the cache.
         role = Role::Relay;
     }
     let origin = web.origins.named(&header.origin)?;
@@ -111,11 +111,11 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
         return None;
     }
-    // The bodies of a guarded origin must not pass a node that would give them to anybody.
+    // The peer demands client certificates for this origin and this node does not, so it would give the body to anybody.
     if header.demands_certificate && origin.client_ca.is_none() {
         return None;
     }
-    // With this status, a peer that has another source uses that one. Any other peer passes the text on to its client.
+    // The peer does not check client certificates. After a 421 it tries another source, or else passes the text on to its client.
     if origin.client_ca.is_some() && !header.demands_certificate {
         return Some((StatusCode::MISDIRECTED_REQUEST, origin.certificate_refusal()).into_response().into());
     }

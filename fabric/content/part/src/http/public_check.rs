@@ -19,7 +19,7 @@ use super::origin_client::exchange::{PublicCheck, Sender, Server};
 use super::records::Records;
 use super::request::ClientRequest;
 
-/// Maximum time for which a check holds up clients. With a near registry, even a short pull is then ready for an outage when it ends.
+/// Maximum time that a client waits for a check. A nearby registry answers in time, so the image is marked public before the pull ends.
 const WAIT: Duration = Duration::from_millis(50);
 /// How long the result of a check is used.
 pub(crate) const RECHECK: Duration = Duration::from_secs(60);
@@ -82,7 +82,7 @@ fn new_check(record: &Record) -> Option<Arc<PublicCheck>> {
     }))
 }
 
-/// Gives a record the result of a check in the background. The first record of a check runs it.
+/// Applies the result of `check` to a record in a background task, and waits for that task for a limited time. The first caller runs the check.
 async fn apply(
     records: &Arc<Records>,
     request: &Arc<ClientRequest>,

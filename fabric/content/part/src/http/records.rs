@@ -44,13 +44,13 @@ const WRITTEN_BYTES: u64 = 8 << 20;
 pub(crate) const RECORD_BYTES: u64 = KNOWN_BYTES + 2 * HINT_BYTES + WRITTEN_BYTES + MISSED_BYTES;
 /// The memory of a key's entry without names and records.
 const ENTRY_BYTES: usize = 160;
-/// Variants of one URL, such as those of different users. A further one replaces the oldest.
+/// Maximum number of variants of one URL, such as those of different users. A further one replaces the oldest.
 const MAX_VARIANTS: usize = 64;
 
 /// The records of one key, the newest last. Each has the name of its chunk.
 type Variants = Arc<[(Name, Arc<Record>)]>;
 
-/// An older listing may show a body that has been evicted since.
+/// How long a key's listing is trusted to show that its body is stored. The body may be evicted later.
 const LISTING_LIFETIME: Duration = Duration::from_secs(1);
 
 /// An entry in the table of decoded records.
@@ -113,7 +113,7 @@ pub(super) struct Records {
     store: Arc<dyn Store>,
     clock: WallClock,
     known: Cache<Name, Known, ByMemory>,
-    /// Held while the variants of a key change. It has the version of the last record, so that versions grow.
+    /// Locked while the variants of a key change. Holds the version number of the last record written, so that versions only grow.
     writing: Mutex<u64>,
     /// URLs whose last body could not be shared between readers, and whether that request was anonymous.
     unshared: NameTable<bool>,
@@ -125,7 +125,7 @@ pub(super) struct Records {
     pub(super) purges: Purges,
     /// The invalidations that a drive may have missed.
     missed: RwLock<Missed>,
-    /// Whether `missed` has any. It spares lookups the lock.
+    /// Whether `missed` has entries. Lookups read this flag to avoid its lock.
     has_missed: AtomicBool,
     /// The [changes](fabric_store::DriveState::changes) of the drives at the last repair that found nothing left to do.
     repaired: AtomicU64,
@@ -294,14 +294,14 @@ impl Records {
         self.written.contains_key(key)
     }
 
-    /// Invalidates a URL again if a write has overtaken the request that `began` then. Its response may be the old version.
+    /// Invalidates a URL again if it was written after the request `began`, because that request's response may be the old version.
     async fn invalidate_if_written(&self, key: &Name, began: Instant) {
         if self.written.peek(key).is_some_and(|written| written >= began) {
             Box::pin(self.mark(key, Access::Withdrawn, |_| true, None)).await;
         }
     }
 
-    /// Gives the chosen records of a key an access that is not public. If a drive is out of use, all that it has for the key count as chosen.
+    /// Sets a non-public `access` on the chosen records of a key. On a drive that is out of use, all records of the key are invalidated later.
     async fn close(&self, key: &Name, access: Access, is_chosen: impl Fn(&Record) -> bool) {
         let drives = self.store.drive_state();
         self.mark(key, access, is_chosen, None).await;
@@ -310,7 +310,7 @@ impl Records {
         }
     }
 
-    /// Gives the chosen records of a key an access. `began` is as for [`Self::replace_in`].
+    /// Sets `access` on the records of a key that `is_chosen` accepts. `began` is as for [`Self::replace_in`].
     async fn mark(
         &self,
         key: &Name,

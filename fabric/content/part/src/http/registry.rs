@@ -1,4 +1,4 @@
-//! The entry for registries of images, which stands in for their login during an outage.
+//! The entry point for requests to container registries. During an outage, the node answers a client's login requests itself.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The entry for requests that must not use the cache. A write among them invalidates what it changes.
+//! The entry point for requests that bypass the cache. A write among them invalidates the URLs that it changes.
 
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ async fn relay_write(
         response.as_deref().map_or(&no_headers, Response::headers),
     );
     invalidate(cache, request, &changed, status).await;
-    // S3 answers a copy or the end of a multipart upload with 200 at once, and executes it while the body trickles.
+    // S3 answers a copy or the end of a multipart upload with 200 before it has executed it. So invalidate again when the body ends.
     if let Some(response) = response
         && status == Some(StatusCode::OK)
         && request.http.rules.reads_lists()

@@ -33,7 +33,7 @@ pub(crate) struct ClientRequest {
     pub(super) connection: Option<u64>,
     /// The time at which the request arrived.
     pub(super) began: Instant,
-    /// A moment before any request to the origin. Permissions count from then.
+    /// A moment before anything was sent to the origin for this request. The age of its permits is counted from then.
     pub(super) stamp: Stamp,
     pub(super) caller: Caller,
     /// Whether the client wants frames that tell where the bytes come from.
@@ -48,7 +48,7 @@ pub(crate) struct ClientRequest {
 }
 
 impl ClientRequest {
-    /// Returns `None` if `Host` is no name of a host. It is written into links, and must stay a part of them.
+    /// Returns `None` if `Host` has characters that no host name has. It is written into links, and must not change their structure.
     /// Also returns `None` for two such headers (RFC 9112, section 3.2), because the origin may choose its bucket by the other one.
     pub(crate) fn new(
         method: Method,
@@ -186,7 +186,7 @@ impl ClientRequest {
         self.retry_policy.note_answer();
     }
 
-    /// Returns the retries for the time before the status line.
+    /// Returns the retry schedule for failures that occur before the client has got a status line.
     pub(super) fn retries<E>(&self) -> Retries<'_, E> {
         Retries::new(retry_policy::TIMEOUT, Some(&self.origin.state.budget))
     }
@@ -196,7 +196,7 @@ impl ClientRequest {
         self.origin.clock.now() - self.began.elapsed()
     }
 
-    /// Returns the first byte that is wanted. For the last bytes of a body, that is a position beyond all others.
+    /// Returns the offset of the first requested byte. For a suffix range (`bytes=-N`), that is a position beyond all others.
     pub(super) fn first_byte(&self) -> u64 {
         range::requested(&self.http.headers).map_or(0, |range| range.start)
     }

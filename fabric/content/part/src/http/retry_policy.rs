@@ -1,6 +1,6 @@
 //! Decides whether the requests for one client are retried and hedged.
 //!
-//! The first request to the origin is neither, because direct access would meet the same fault. Each further one is both.
+//! The first request to the origin is not, because the client would meet the same fault without the cache. Further requests are.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -33,12 +33,12 @@ impl RetryPolicy {
         self.answers.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes back an answer that was noted for a peer, because that peer has had none.
+    /// Undoes the [`Self::note_answer`] for a request to a peer, once that peer reports that the origin has not answered.
     pub(super) fn retract_answer(&self) {
         self.answers.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Whether the client would have its response by now with direct access. Transient errors are then retried.
+    /// Whether the origin has answered, so that the client would have its response without the cache. Transient errors are then retried.
     pub(super) fn is_answered(&self) -> bool {
         self.answers.load(Ordering::Relaxed) > 0
     }
@@ -48,12 +48,12 @@ impl RetryPolicy {
         *self.paused_until.lock() = Some(Instant::now() + pause);
     }
 
-    /// Whether such a pause still lasts. The client's download is then neither hedged nor split.
+    /// Whether the pause from the origin's `Retry-After` still lasts. The client's download is then neither hedged nor split.
     pub(super) fn is_paused(&self) -> bool {
         self.paused_until.lock().is_some_and(|until| Instant::now() < until)
     }
 
-    /// Whether a request that the origin leaves unanswered is sent again.
+    /// Whether a request may be hedged: sent a second time while the first one has no response yet.
     pub(super) fn may_hedge(&self) -> bool {
         self.is_answered() || self.is_answered_elsewhere
     }
@@ -62,7 +62,7 @@ impl RetryPolicy {
 /// Returns whether a further try may give a better response, and when.
 pub(super) fn remedy_of_status(response: &Response, clock: WallClock) -> Remedy {
     match (response.status(), retry_after(response.headers(), clock.now())) {
-        // Docker Hub answers a `HEAD`, but no `GET` for hours.
+        // A 429 without `Retry-After` may last for hours. Docker Hub then still answers a `HEAD`, but no `GET`.
         (StatusCode::TOO_MANY_REQUESTS, None) => Remedy::GiveUp,
         (status, pause) if decision::is_unavailable(status) => Remedy::Retry(pause),
         _ => Remedy::GiveUp,

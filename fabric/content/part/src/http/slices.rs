@@ -36,7 +36,7 @@ pub(super) fn end(request: &ClientRequest, selection: &Selection, position: u64)
     }
 }
 
-/// Returns the selected bytes that have the owner of the first one.
+/// Returns the part of the selection that lies in its first slice. That is all of it unless the origin is pooled.
 pub(super) fn first(request: &ClientRequest, selection: &Selection) -> Range<u64> {
     let Range { start, end } = selection.range;
     start..end.min(self::end(request, selection, start))

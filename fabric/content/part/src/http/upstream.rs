@@ -170,7 +170,7 @@ impl Forwarder {
         let second = || async {
             let fetched = send().await.ok()?;
             let status = fetched.response.status();
-            // The token may have expired since the first request, which can still complete the download.
+            // Ignore a failed hedge. Its token may have expired, while the first request can still complete the download.
             let has_failed =
                 decision::is_unavailable(status) || is_continuation && decision::is_refusal(status);
             (!has_failed).then_some(Ok(fetched))
@@ -221,7 +221,7 @@ impl Forwarder {
         Some(if http.fixes_range() { placement.anchored(request.first_byte()) } else { placement })
     }
 
-    /// Has the owners remove an object with a wrong digest. None of them sees all of its bytes.
+    /// Tells the owners to remove an object with a digest mismatch. They cannot detect it, because none of them sees all of its bytes.
     pub(super) async fn discard_at_owners(&self, object: &Object) {
         if let Some(placement) = self.content.routes().and_then(|routes| routes.placement(&object.name)) {
             self.tunnel.discard(placement.peers().collect(), &object.name).await;
@@ -283,7 +283,7 @@ impl Forwarder {
     ) -> Result<PeerResponse, UpstreamError> {
         let policy = &outgoing.request.retry_policy;
         let may_hedge = policy.may_hedge();
-        // A peer that dies or is left may have had the origin's response.
+        // Assume that the origin answers the peer. If the peer dies or this request is cancelled, this node cannot know otherwise.
         policy.note_answer();
         let answer = outgoing.send(&*self.tunnel, self.purges.required(), node, may_hedge, body).await?;
         if !answer.facts.is_answered {

@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use crate::http::cache::Cache;
 use crate::http::origins::HttpOrigin;
 
-/// Lets other URLs use a body that has its digest, and removes one that has not.
+/// Verifies a body. If its digest matches, other URLs with that digest may use it. After a mismatch it is removed from the cache.
 pub(super) struct BodyVerifier {
     cache: Arc<Cache>,
     origin: Arc<HttpOrigin>,
@@ -97,7 +97,7 @@ struct DigestCheck {
     next: AtomicU64,
 }
 
-/// The result of a check. Others wait for it until this is dropped.
+/// The result of a digest check. It holds the check's lock, so other readers wait until the caller has acted on it.
 struct Verdict {
     is_wrong: bool,
     /// Whether this call has completed the check.
@@ -106,7 +106,7 @@ struct Verdict {
 }
 
 impl DigestCheck {
-    /// Hashes chunk `index` of a body with so many `chunks`, if it is the next one. Only the last chunk waits, and gets a verdict.
+    /// Hashes chunk `index` of `chunks`, if it is the next in order. Only the call for the last chunk waits for the hash and returns a verdict.
     async fn feed(&self, wanted: Sha256, index: u64, chunks: u64, data: &Bytes) -> Option<Verdict> {
         let is_last = index + 1 == chunks;
         let is_next = || self.next.load(Ordering::Relaxed) == index;
@@ -127,7 +127,7 @@ impl DigestCheck {
         None
     }
 
-    /// Whether the body has another digest. Waits for the chunk that is being hashed.
+    /// Returns `true` if SHA-256 verification has failed. Waits for the chunk that is being hashed.
     async fn has_failed(&self) -> bool {
         self.check.lock().await.as_ref().is_some_and(Check::has_failed)
     }

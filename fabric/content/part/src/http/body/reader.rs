@@ -86,7 +86,7 @@ impl BodyReader {
         Ok((from, reader.body(Some(delivery::deliver(request, from, first)))))
     }
 
-    /// Lets a response with just the selected bytes fill the object. Its client gets them by [`Self::release`].
+    /// Starts to cache a response that has exactly the selected bytes. The client gets them only through [`Self::release`].
     pub(crate) fn follow(
         cache: &Arc<Cache>,
         request: &Arc<ClientRequest>,
@@ -110,7 +110,7 @@ impl BodyReader {
         Ok(self.body(None))
     }
 
-    /// Opens the requests for the missing bytes, before the status line promises them.
+    /// Requests the missing bytes before the status line is sent, so that a failure can still become a proper response.
     ///
     /// `has_gaps` says that bytes may be missing. For a pooled body it covers the first slice, and later slices are always checked.
     async fn secure(&mut self, has_gaps: bool) -> Result<(), ReadError> {

@@ -1,4 +1,4 @@
-//! Opens runs for the read engine, with the client's own request.
+//! Fetches missing ranges for the read engine, using the client's own request. Each response becomes a [`Run`].
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -111,14 +111,14 @@ impl Parts for RangeFetcher {
 }
 
 impl RangeFetcher {
-    /// Requests a range with the client's own request. That stays as it is if the origin accepts no other range.
+    /// Sends the client's request with `range` in its `Range` header. Falls back to the unchanged request if the origin accepts no other range.
     async fn request_range(
         &self,
         range: Range<u64>,
         attempt: Attempt,
     ) -> Result<Run, AttemptError<ReadError>> {
         let http = &self.request.http;
-        // A parent may still wait for its own response. Only an equal request waits with it.
+        // A parent may still be waiting for its own response, and collapses only equal requests. So no `Range` is added for a whole stripe.
         let is_whole_stripe = fields::range(&http.headers).is_none()
             && attempt.stripe.is_some_and(|stripe| range == (stripe.next(0)..self.selection.range.end));
         let mut narrows = !http.fixes_range() && !is_whole_stripe;
@@ -206,13 +206,13 @@ impl RangeFetcher {
         (part.body == self.selection.record.body).then_some(part.range)
     }
 
-    /// Takes the body of a response with the bytes `rest`.
+    /// Turns a response whose body has the byte range `rest` into a [`Run`] for the read engine.
     pub(super) fn run(&self, fetched: Fetched, mut rest: Range<u64>) -> Run {
         let Fetched { response, from, facts, attempt } = fetched;
         let has_ranges = response.status() == StatusCode::PARTIAL_CONTENT
             || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
         let mut attempt = attempt.unwrap_or_default();
-        // The request may have followed the tree of another version.
+        // The request may have used the distribution tree of another version, so the attempt continues in the sources of this one.
         if self.request.sources.get().is_some() {
             attempt.continue_in(self.sources(rest.start));
         }

@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long readers wait for the first one. Its request may be one that the origin holds on purpose.
+/// Maximum wait for the cache lock. The origin may delay the lock holder's response on purpose, as in long polling.
 pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A URL and a range.
+/// A URL's cache key, and its `Range` header or a tag that names another use of the lock.
 type Key = (Name, Option<HeaderValue>);
 
 #[derive(Default)]

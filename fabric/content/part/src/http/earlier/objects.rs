@@ -15,7 +15,7 @@ use crate::http::request::ClientRequest;
 use crate::http::upstream::Forwarder;
 use crate::peer::wire::File;
 
-/// Makes a record for such an object, if the origin still has the same version.
+/// Creates a record for the object that release 0.1.0 stored for this URL, if the origin still has the same version.
 pub(in crate::http) async fn adopt(
     store: &dyn Store,
     upstream: &Forwarder,
@@ -32,7 +32,7 @@ pub(in crate::http) async fn adopt(
     }
     let file = origin::name(&format!("/{}{}", request.origin.name, http.path)).ok()?;
     store.list(file.as_name(), 1).await?.first()?;
-    // That release read without a client's credentials, too.
+    // Release 0.1.0 fetched without the client's credentials, so the `HEAD` and the record are anonymous too.
     let anonymous = fabric_web::Request { headers: HeaderMap::new(), ..http.clone() };
     let response = upstream.send(request, Method::HEAD, HeaderMap::new()).await.ok()?;
     let status = response.status();
@@ -46,7 +46,7 @@ pub(in crate::http) async fn adopt(
     Some(())
 }
 
-/// Whether the disk has such objects of an origin. It is asked once, because no later release stores any. `None` if it does not answer.
+/// Whether the disk has objects of release 0.1.0 for an origin. The result is cached, as none are added. `None` if the disk does not answer.
 async fn has_objects(store: &dyn Store, origin: &HttpOrigin) -> Option<bool> {
     let list = async || {
         let folder = origin::name(&format!("/{}", origin.name)).map_err(drop)?;

@@ -44,7 +44,7 @@ pub(super) async fn candidate(
     if predates_purge && takes_any_version {
         return None;
     }
-    // The record gets this node's rules and clock.
+    // Apply this node's rules to the peer's record, and convert its times to this node's clock.
     let mut record = sent.clone().adopted_by(http)?;
     let max_age = cache.records.write_times.max_age(
         http,
@@ -82,7 +82,7 @@ pub(super) async fn candidate(
     let cache_status = fetched.response.headers().get_all(CACHE_STATUS).iter().cloned().collect();
     let body =
         ArrivingBody { cache_status, ..ArrivingBody::follow(cache, request, &selection, fetched, memory) };
-    // The record comes second, so that a reader who finds it also finds the transfer.
+    // The record is stored after the transfer has started, so that a reader who finds the record also finds the transfer.
     if is_current {
         cache.records.insert_in(Some(keep), http, &record, request.began).await;
     }

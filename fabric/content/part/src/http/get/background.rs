@@ -1,4 +1,4 @@
-//! The entry for revalidations that no client waits for.
+//! Revalidations that no client waits for.
 //!
 //! An immutable URL is revalidated while its readers get hits. That request is anonymous, because the lifetime says that anybody may read
 //! the content. And a client's own revalidation goes on after the client has got a stale response, so that the next one gets the new version.
@@ -24,7 +24,7 @@ use crate::http::origin_client::health::{BACKGROUND_TIMEOUT, Silence};
 use crate::http::public_check;
 use crate::http::request::ClientRequest;
 
-/// Probes that can outlive their client's request.
+/// The future of a revalidation's requests. It owns its data, so that it can outlive the client's request.
 type Detached = BoxFuture<'static, Result<Probed, UpstreamError>>;
 
 pub(super) fn detached_probes(cache: &Arc<Cache>, request: &Arc<ClientRequest>, cached: &Cached) -> Detached {
@@ -34,7 +34,7 @@ pub(super) fn detached_probes(cache: &Arc<Cache>, request: &Arc<ClientRequest>, 
     Box::pin(async move { send_probes(&cache, &request, &cached).await })
 }
 
-/// Queues the revalidation of a record that was served stale without one.
+/// Queues a background revalidation for a record that was served stale without asking the origin.
 pub(super) fn revalidate_later(cache: &Arc<Cache>, request: &Arc<ClientRequest>, cached: &Cached) {
     finish(
         cache,

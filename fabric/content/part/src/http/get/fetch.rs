@@ -16,20 +16,20 @@ use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::{Fetched, ResponseKind};
 use crate::http::request::ClientRequest;
 
-/// The terms on which a request goes to the source that its route names.
+/// The parameters of [`Phase::Fetch`].
 pub(super) struct Fetch {
     /// The reason for the miss.
     pub(super) reason: Reason,
     /// The versions that a peer may send by name.
     pub(super) by_name: ByName,
-    /// Whether that version is the one of a download that has begun. The origin may have another one by now.
+    /// Whether `by_name` names the version of a download that has begun. The origin may have another version by now.
     pub(super) is_continuation: bool,
     pub(super) lock: Option<CacheLock>,
 }
 
 impl Fetch {
     pub(super) fn new(cache: &Cache, request: &ClientRequest, miss: &Miss, lock: Option<CacheLock>) -> Self {
-        // Only a node with the origin knows its rules. A client with a cache of its own probably gets a 304.
+        // A body by name is of no use if this node lacks the origin's rules, or if the client's conditional request will probably get a 304.
         let gains_by_name = request.origin.is_own()
             && !fields::revalidates(&request.http.headers)
             && !cache.records.may_be_outdated_at_peers(&request.http.key);
@@ -85,7 +85,7 @@ pub(super) async fn fetch_directly(
     }
 }
 
-/// Takes the response to the client's own request.
+/// Learns from the response to the client's own request, and returns [`Phase::Store`]. Releases the lock's waiters if they cannot share it.
 async fn receive(
     cache: &Cache,
     request: &Arc<ClientRequest>,
@@ -114,7 +114,7 @@ pub(super) async fn learn(cache: &Cache, request: &Arc<ClientRequest>, fetched: 
     fetched
 }
 
-/// Sends the request along its route. It has a timeout if there is a stand-in: the node for a login, or a peer outside of that route.
+/// Sends the request along its route. It has a timeout if there is a fallback: the node's stand-in for a registry login, or a peer's cache.
 async fn send(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,

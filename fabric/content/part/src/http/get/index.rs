@@ -1,4 +1,4 @@
-//! Caches a body without a length or a strong validator while it passes to its client. It counts only if it arrives whole.
+//! Caches an *index*, a body without a length or a strong validator, while it passes to its client. Only a complete body gets a record.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) struct Index {
     /// Identifies the object, once its first chunk is stored.
     id: Option<Vec<u8>>,
     stored: u64,
-    /// The bytes behind the stored ones.
+    /// The received bytes that are not stored yet.
     buffer: Vec<u8>,
     _memory: Reservation,
 }
@@ -82,7 +82,7 @@ impl Index {
     /// Stores the full chunks, and at the end the rest and the record. Returns `None` if nothing more is to be stored.
     async fn store(mut self, is_complete: bool) -> Option<Self> {
         while self.buffer.len() as u64 > CHUNK_LEN {
-            // The content of a long index is not known in time to name it.
+            // The first chunk is stored before the whole content is known, so a long index gets a random id instead of its digest.
             self.id.get_or_insert_with(|| fastrand::u128(..).to_le_bytes().to_vec());
             self.store_chunk().await?;
         }

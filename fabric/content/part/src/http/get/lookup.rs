@@ -112,10 +112,10 @@ pub(super) fn next_phase(
     }
 }
 
-/// Takes the cache lock or waits for it, unless the request cannot share a response. `misses` is 1 at the first time.
+/// Takes the cache lock or waits for it, unless the request cannot share a response. `misses` counts its misses, including this one.
 pub(super) async fn lock(cache: &Cache, request: &ClientRequest, miss: Miss, misses: usize) -> Phase {
     let http = &request.http;
-    // The origin may have a small body for each user. Another reader's was of no use, and the next one would probably be no better.
+    // The origin may send each user a different small body. After one useless wait for another reader, go straight to the origin.
     let may_be_personal = matches!(&miss, Miss::Replaced { new, .. } if new.length <= MAX_UNSHARED_BYTES)
         && !http.is_anonymous();
     if misses > 1 && may_be_personal && request.origin.is_own() {

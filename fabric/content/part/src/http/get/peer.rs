@@ -1,4 +1,4 @@
-//! The entry for the requests of other nodes. They go through a client's phases, except for those that [`run`] replaces.
+//! The entry point for the requests of other nodes. They go through a client's phases, except for those that [`run`] replaces.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +68,7 @@ pub(super) async fn run(
                 return Ok(answer);
             }
             Phase::Serve(response) => serve(cache, request, peer, response).await,
-            // The last node with the origin makes the response independent of the others.
+            // The asking peer can reach the origin, and decides itself whether to repeat the request there. So pass the response on as it is.
             Phase::Pass(fetched, reason)
                 if peer.can_fetch_directly && !slices::is_incomplete(request, &fetched) =>
             {

@@ -1,6 +1,6 @@
 //! Repeats a failed request before the cache serves stale content in its place.
 //!
-//! Stores send single errors in normal operation, and their clients retry. A client that gets an old version with status 200 cannot.
+//! Object stores send occasional errors in normal operation, and their clients retry. A client that gets a stale 200 does not know to retry.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -41,7 +41,7 @@ where
             Ok(Some(response)) => {
                 let is_first = !has_failed.swap(true, Ordering::Relaxed);
                 match retry_after(response.headers(), request.origin.clock.now()) {
-                    // No client would wait so long, but one error must not decide alone.
+                    // `Retry-After` is too long to wait for. Retry once anyway, so that a single error does not cause a stale response.
                     Some(pause) if pause > TIMEOUT && is_first => Remedy::Retry(None),
                     pause => Remedy::Retry(pause),
                 }

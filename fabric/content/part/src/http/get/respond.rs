@@ -29,7 +29,7 @@ use crate::reply::from_copy;
 
 /// Maximum length of an uncacheable body that is taken from a peer.
 const MAX_RELAYED: usize = 128 << 10;
-/// Maximum time for such a body.
+/// Maximum time to buffer an uncacheable body from a peer, before it is requested from the origin instead.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum wait for the origin while a peer's response is open. Some servers answer one request at a time.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -42,7 +42,7 @@ pub(super) struct Serve {
     pub(super) outcome: Outcome,
 }
 
-/// The place where the bytes of a response are.
+/// The source of a response's body.
 pub(super) enum Source {
     /// The client's own cache has this version, so it gets a 304.
     Client,
@@ -62,7 +62,7 @@ pub(super) struct ArrivingBody {
 }
 
 impl ArrivingBody {
-    /// Lets a response with just the selected bytes fill their object.
+    /// Starts to cache a response that has exactly the selected bytes.
     pub(super) fn follow(
         cache: &Arc<Cache>,
         request: &Arc<ClientRequest>,
@@ -135,7 +135,7 @@ pub(super) async fn pass(
     mut fetched: Fetched,
     reason: Reason,
 ) -> Answer {
-    // One stripe or slice of a peer is no body for a client.
+    // The peer has sent only a stripe or a slice. The client needs the whole body, so request it from the origin.
     if slices::is_incomplete(request, &fetched) {
         drop(fetched);
         fetched = cache.upstream.relay(request, Body::empty()).await?;

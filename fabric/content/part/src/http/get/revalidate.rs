@@ -19,13 +19,13 @@ use crate::http::message::fetched::Fetched;
 use crate::http::message::response::discard;
 use crate::http::request::ClientRequest;
 
-/// Maximum wait for the revalidation of another range of the same client.
+/// Maximum wait for the permit from a concurrent revalidation, which the same client has caused with another range of the URL.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An entry for which a request has no permission yet.
 pub(super) struct Candidate {
     pub(super) entry: CacheEntry,
-    /// The body, if a peer is just sending it by name. The request is then a miss for this reason.
+    /// The body that a peer is sending by name, if any, and the reason that is reported for the miss.
     pub(super) arriving: Option<(Box<ArrivingBody>, Reason)>,
 }
 
@@ -91,7 +91,7 @@ pub(super) struct Probed {
 pub(super) enum Revalidation {
     /// The client may have the cached bytes, with these headers.
     Confirmed(Permission, HeaderMap),
-    /// The response is the one for the client's own request.
+    /// The origin's response also answers the client's own request, and is forwarded to the client.
     Forward(Fetched),
     /// The entry is not for this client any more, and the response is of no use to it.
     Outdated(Fetched),
@@ -245,7 +245,7 @@ pub(super) async fn send_probes(
     }
 }
 
-/// Learns from the last response of a revalidation that a request has waited for.
+/// Applies what the last response of a revalidation proves, and returns the result for the waiting client.
 async fn settle(
     cache: &Cache,
     request: &Arc<ClientRequest>,

@@ -23,7 +23,7 @@ use crate::http::request::ClientRequest;
 use crate::http::{delivery, slices};
 use crate::reply::{CACHE, from_copy};
 
-/// Caches a response if it may be cached. It is a miss for the reason `miss`.
+/// Caches a response if it is cacheable. `miss` is the reason that is reported for the miss.
 pub(super) async fn store(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
@@ -127,7 +127,7 @@ async fn store_bytes(
         let body = ArrivingBody::follow(cache, request, selection, fetched, memory);
         (Source::Arriving(Box::new(body)), Some(keep), Outcome::Miss(miss))
     };
-    // The record comes second, so that a reader who finds it also finds the transfer.
+    // The record is stored after the transfer has started, so that a reader who finds the record also finds the transfer.
     match cache
         .access
         .learn(request, Occasion::Admission(selection), head.evidence(request.arrival()), keep)

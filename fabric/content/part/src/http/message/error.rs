@@ -27,7 +27,7 @@ pub(crate) enum UpstreamError {
     Login(&'static str),
     #[error("the node cannot log in to the registry: it answers {0}")]
     LoginUnavailable(StatusCode),
-    /// The node has followed a redirect to a host that no setting lists. The client may still reach that host.
+    /// A request failed after a redirect to a host that no setting lists. The client gets the redirect, because it may reach that host.
     #[error("{error}")]
     Redirect { status: StatusCode, headers: Box<HeaderMap>, error: Box<Self> },
 }

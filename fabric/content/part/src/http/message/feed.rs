@@ -13,13 +13,13 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 
-/// The longest piece of a peer's body that is not read into a chunk.
+/// Maximum length of one read from a peer's body, when the bytes are not read straight into a chunk.
 const PIECE: usize = 128 << 10;
 
 pub(crate) enum Feed {
-    /// `rest` has come, and is not read yet.
+    /// An ordinary body. `rest` has the bytes that were received but not read yet.
     Body { body: BodyDataStream, rest: Bytes },
-    /// The emptied body keeps the span of the request open.
+    /// A peer's reply over TCP. `_body` is never read, and only keeps the request's tracing span open.
     Peer { reply: Box<TcpReply>, _body: Body },
 }
 

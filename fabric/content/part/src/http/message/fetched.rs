@@ -20,16 +20,16 @@ pub(crate) struct PeerResponse {
 /// The facts that a node tells its peer beside the headers. The default describes a plain HTTP response.
 #[derive(Clone, Default)]
 pub(crate) struct PeerFacts {
-    /// The only stripe that the body has of the bytes that the headers describe.
+    /// Set if the body has only this stripe of the bytes that the headers describe.
     pub(crate) stripe: Option<Stripe>,
     /// The byte at which the body will break off, because a holder has only the start of the range.
     pub(crate) cached_end: Option<u64>,
     /// The lifetime that is left, if the response comes from the sender's cache.
     pub(crate) freshness: Option<Freshness>,
     pub(crate) kind: ResponseKind,
-    /// Whether the links of a page may lead to a node already.
+    /// Whether the links in a page may have been rewritten already to point to a node.
     pub(crate) may_be_rewritten: bool,
-    /// Whether the origin has answered the request at the sender, other than with an outage.
+    /// Whether the sender got a response from the origin for this request. One that signals an outage does not count.
     pub(crate) is_answered: bool,
 }
 

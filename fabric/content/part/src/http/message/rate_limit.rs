@@ -13,7 +13,7 @@ impl LastRateLimit {
         *self.0.lock() = Some((Instant::now(), limit));
     }
 
-    /// Returns the limit, unless the node has met it before `start`.
+    /// Returns the last rate limit, if it was noted at or after `start`.
     pub(crate) fn since(&self, start: Instant) -> Option<RateLimit> {
         let (met, limit) = (*self.0.lock())?;
         (met >= start).then_some(limit)

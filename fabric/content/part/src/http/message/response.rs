@@ -12,7 +12,7 @@ use http_body_util::BodyExt as _;
 use node_budget::guarded;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// The longest unwanted body that is read to keep its connection, and how long that may take.
+/// Maximum length of an unwanted body that is drained so that its connection can be reused. [`DISCARD`] limits the time for that.
 const MAX_DISCARDED: usize = 64 << 10;
 const DISCARD: Duration = Duration::from_millis(100);
 

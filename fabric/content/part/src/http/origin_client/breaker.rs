@@ -18,22 +18,22 @@ use super::recent::Recent;
 
 /// An attempt that fails after at least this long counts as a timeout, even if DNS has failed. A refusal comes sooner, and needs no breaker.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a timeout counts.
+/// How long a host counts as *silent* after a connection attempt has timed out.
 const SILENCE_TTL: Duration = Duration::from_secs(60);
-/// Minimum wait for a silent host.
+/// Minimum time that a request waits for a connection to a silent host.
 const MIN_WAIT: Duration = Duration::from_millis(100);
-/// Maximum wait for a silent host.
+/// Maximum time that a request waits for a connection to a silent host.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 /// Maximum number of attempts to reach silent hosts at a time. Further requests fail at once.
 const MAX_PROBES: usize = 64;
 /// Maximum number of hosts that are remembered. A registry has a few: itself, its token server, its CDN, or a proxy.
 const MAX_HOSTS: usize = 16;
 
-/// The hosts of one origin.
+/// The circuit breaker of one origin, with a connection history for each of its hosts.
 pub(super) struct Breaker {
     hosts: Cache<String, Arc<Host>>,
     probes: Arc<Semaphore>,
-    /// Tells the status of a silent host.
+    /// The note for `smartswitch status` that a host is silent.
     problem: Arc<Recent>,
 }
 
@@ -79,11 +79,11 @@ struct Host(Mutex<History>);
 struct History {
     /// When the last connection was established.
     connected: Option<Instant>,
-    /// How long that took.
+    /// How long it took to establish the last connection.
     connect_time: Duration,
     /// When an attempt last timed out, if no other one has succeeded since its start.
     timed_out: Option<Instant>,
-    /// The error of that attempt, unless its packets were dropped.
+    /// The error of the attempt in `timed_out`, such as a DNS failure. `None` for a plain timeout.
     cause: Option<String>,
 }
 

@@ -67,7 +67,7 @@ pub(crate) trait Transport: Send + Sync {
 pub(crate) struct Client {
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) budget: Arc<OriginBudget>,
-    /// Tells the status that the origin limits the node.
+    /// The note for `smartswitch status` that the origin limits the node's rate.
     pub(crate) rate_limit: Arc<Recent>,
     pub(crate) last_rate_limit: Arc<LastRateLimit>,
     pub(crate) clock: WallClock,
@@ -92,7 +92,7 @@ impl Client {
         let limit = RateLimit::of(response.status(), response.headers(), self.clock.now());
         let pause = limit.and_then(|limit| limit.pause);
         self.budget.note_overload(pause);
-        // A 503 without a pause is an ordinary outage.
+        // `limit` is `None` for a 503 that asks for no pause, because that is an ordinary outage.
         if let Some(limit) = limit {
             self.last_rate_limit.note(limit);
             let problem = format!(

@@ -36,16 +36,16 @@ const ANSWER: Duration = Duration::from_secs(600);
 const CONTINUE: Duration = Duration::from_secs(3);
 /// How long a connection without requests is kept.
 const IDLE: Duration = Duration::from_secs(60);
-/// Requests at a time that may use HTTP/2. hyper opens one connection to a host, and queues requests behind the server's limit of
+/// Maximum number of concurrent HTTP/2 requests. hyper opens one connection to a host, and queues requests behind the server's limit of
 /// streams. So further requests get HTTP/1.1 connections of their own.
 const MAX_STREAMS: u32 = 16;
 /// Bytes that one HTTP/2 stream may have in flight. The connection has capacity for all streams, so that slow readers stop no others.
 const WINDOW: u32 = 8 << 20;
-/// Large buffers are used only while the budget has so much room. Requests to an origin that hangs would otherwise slow down all readers.
+/// Minimum free memory in the budget for using large buffers. Requests to an origin that hangs would otherwise slow down all readers.
 const MIN_AVAILABLE: u64 = 64 << 20;
 /// The memory of an HTTP/1.1 exchange with hyper's default buffers of 408 KiB: one in the connection, and two on the way to the client.
 const LARGE_BUFFERS: u64 = 3 * (408 << 10);
-/// Headers of a response, at most. An object of S3 has one for each key of its metadata.
+/// Maximum number of headers in a response. An S3 object has one for each key of its metadata.
 const MAX_HEADERS: usize = 256;
 
 type Pool = legacy::Client<HttpsConnector<Route>, Body>;
@@ -145,7 +145,7 @@ impl Connections {
         let response = if body.is_end_stream() {
             let twice = async {
                 match pool.request(build(body)).await {
-                    // The origin may have closed an idle connection just now.
+                    // Retry a safe request once, because the origin may just have closed the idle connection that it was sent on.
                     Err(error) if method.is_safe() && !error.is_connect() => {
                         pool.request(build(Body::empty())).await
                     }
@@ -205,7 +205,7 @@ impl Connections {
     }
 }
 
-/// Holds back an upload that `expects` `100 Continue`, until it is notified. hyper tells the client to go on once its body is read.
+/// If `expects`, delays the body until the [`Notify`] fires or [`CONTINUE`] passes. hyper sends the client `100 Continue` at the first read.
 pub(crate) fn after_continue(body: Body, expects: bool) -> (Body, Arc<Notify>) {
     let go_on = Arc::new(Notify::new());
     let signal = Arc::clone(&go_on);
@@ -222,7 +222,7 @@ pub(crate) fn before_reading(body: Body, first: impl Future<Output = ()> + Send 
     Body::from_stream(stream::once(first).filter_map(|()| ready(None)).chain(body.into_data_stream()))
 }
 
-/// Ends an upload whose client sends nothing more.
+/// Returns a body that fails if the client sends nothing for [`STALL`].
 fn limit_stall(body: Body) -> Body {
     Body::from_stream(stream::try_unfold(body.into_data_stream(), async |mut body| {
         Ok::<_, BoxError>(timeout(STALL, body.next()).await?.transpose()?.map(|data| (data, body)))

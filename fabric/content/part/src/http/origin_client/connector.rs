@@ -31,7 +31,7 @@ use super::{dial, trust};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Like [`CONNECT_TIMEOUT`], for a registry. containerd pulls directly once the node has failed.
 const REGISTRY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often the other end of a silent connection is asked whether it still lives.
+/// Idle time before a keep-alive probe, for TCP and for HTTP/2.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// Opens the connection below an origin's own TLS. The connection to a proxy may have TLS too.

@@ -30,15 +30,15 @@ use crate::http::message::error::UpstreamError;
 use crate::http::message::response::{buffer, respond};
 use crate::http::message::spelling::{self, Spelling};
 
-/// Requests that may wait for one origin. So an origin that hangs leaves connections for the others.
+/// Maximum number of requests that wait for one origin, so that an origin that hangs cannot use up the node's connections.
 const MAX_WAITING: usize = 2048;
 /// Maximum number of repositories that are remembered as private, and of checks.
 const MAX_REPOSITORIES: usize = 1024;
 /// Maximum length of a manifest that the node hashes itself. A longer one is cached without its digest.
 const MAX_HASHED_MANIFEST: usize = 128 << 10;
-/// Maximum length of an error of S3 that gets advice.
+/// Maximum length of an S3 error body to which the node adds advice about the bucket's region.
 const MAX_ERROR: usize = 8 << 10;
-/// Maximum wait for the body of such a manifest or error.
+/// Maximum time to buffer a manifest for hashing, or an S3 error body for adding advice.
 const BUFFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The server of an origin that this node has in its configuration.
@@ -64,7 +64,7 @@ pub(crate) struct Server {
     pub(crate) looping: Recent,
     /// Limits the requests that wait for the headers of a response.
     waiting: Semaphore,
-    /// Whether the log has told of a redirect that the node does not follow.
+    /// Whether a redirect that the node does not follow has been logged. Only the first one is.
     has_told_redirect: AtomicBool,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Server {
 pub(crate) struct PublicCheck {
     pub(crate) began: Instant,
     pub(crate) digest: Sha256,
-    /// Holds `None` if the registry did not tell.
+    /// The result of the check. Holds `None` if the registry was unavailable, or its response was unclear.
     pub(crate) is_public: OnceCell<Option<bool>>,
 }
 
@@ -180,7 +180,7 @@ impl Server {
         let rules = &request.rules;
         match response.status().as_u16() {
             429 | 503 => self.parallel.back_off(Instant::now()),
-            // Only the last response counts, because a token or a redirect may lead to a refusal.
+            // Success is noted only for the final response, because a token request or a redirect may still end in a refusal.
             200..400 | 404 | 410 => self.client.budget.note_success(),
             _ => {}
         }
@@ -206,7 +206,7 @@ impl Server {
         response
     }
 
-    /// Adds advice to an error of S3. The status shows it too, because the response to a `HEAD` has no text.
+    /// Adds advice to an S3 error body. `smartswitch status` shows it too, because the response to a `HEAD` has no body.
     async fn advise(&self, response: &mut Response, advice: String) {
         if let Some(error) = buffer(response, MAX_ERROR, BUFFER_TIMEOUT)
             .await
@@ -229,7 +229,7 @@ impl Server {
                 fields::is_harmless(name) || name.as_str().starts_with("content-") || name == header::EXPECT
             });
         } else if is_linked && name::is_signed(request.query()) {
-            // Stores refuse two kinds of credentials.
+            // Object stores refuse a request that has both a signed query and `Authorization`.
             headers.remove(header::AUTHORIZATION);
         } else if let Some(password) = place.authorization()
             && !request.may_yield_token()
@@ -301,7 +301,7 @@ impl Server {
         is_same.then(|| rules.digest(uri.path(), head.headers(), response))?
     }
 
-    /// Tells the log once that the origin sends its clients to a store, past the node.
+    /// Logs, once for each origin, that it redirects clients to another host, where they bypass the cache.
     fn tell_redirect(&self, response: &HeaderMap) {
         if let Some(place) =
             response.get(header::LOCATION).and_then(|place| Uri::try_from(place.as_bytes()).ok())

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::http::message::error::UpstreamError;
 
-/// How long such a request waits for the origin.
+/// How long a request waits for the origin if the cache could answer in its place.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// While the origin hangs, one request in each `PROBE_INTERVAL` tries it, and waits for `PROBE_TIMEOUT`.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ impl From<Silence> for UpstreamError {
 #[derive(Default)]
 pub(crate) struct Health {
     responses: AtomicU64,
-    /// The number of the response for which a request has waited in vain. The origin hangs until that one comes.
+    /// The value of `responses` that a timed-out request was waiting for. The origin counts as hanging until `responses` reaches it.
     overdue: AtomicU64,
     last_probe: Mutex<Option<Instant>>,
 }

@@ -136,7 +136,7 @@ impl Login {
             self.is_refused.store(response.status() == StatusCode::UNAUTHORIZED, Ordering::Relaxed);
             if response.status().is_client_error() {
                 self.refusals.insert(scope.to_owned(), began);
-                // Public images need no password.
+                // The password was refused. Try again without it, because public images need none.
                 discard(response).await;
                 response = get(client, request, uri, None).await?;
                 // A 403 may be about the repository. It is about the password if an anonymous user gets a token.

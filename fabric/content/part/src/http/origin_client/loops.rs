@@ -35,7 +35,7 @@ pub(super) fn is_reported(response: &Response) -> bool {
         && response.headers().get_all(PROXY_STATUS).iter().any(|value| value == LOOP_DETECTED)
 }
 
-/// Returns the note for the status after such a response.
+/// Returns the note for `smartswitch status` after a node has reported a loop.
 pub(super) fn advice(place: &Place, rules: &Rules) -> String {
     format!(
         "requests for {} get 508, because that host or the origin's proxy leads back to a node; {}",
@@ -129,7 +129,7 @@ pub(crate) fn warn(document: &Document<'_>, config: &Config) {
     }
 }
 
-/// The origins that lead to the running node, for its status.
+/// Watches for origins whose `url` resolves to this node, and lists them as faults for `smartswitch status`.
 #[derive(Default)]
 pub(crate) struct LoopWatch {
     suspects: watch::Sender<Vec<Suspect>>,

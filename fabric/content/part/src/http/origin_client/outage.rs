@@ -6,7 +6,7 @@ use naming::Name;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long a failure counts. The origin may have recovered without any request to show it.
+/// How long a failure is remembered. It must expire, because the origin may recover while no request is sent to it.
 const FAILURE_TTL: Duration = Duration::from_secs(10);
 
 /// The failures that have outlasted their retries, since the origin last served a request.

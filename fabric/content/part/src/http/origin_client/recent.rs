@@ -1,4 +1,4 @@
-//! A problem of clients' requests, which the status shows for a while.
+//! The most recent problem with clients' requests, which `smartswitch status` shows for a while.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const SHOWN: Duration = Duration::from_secs(15 * 60);
 pub(crate) struct Recent(Mutex<Option<(Instant, String)>>);
 
 impl Recent {
-    /// Notes a text of the form `problem; remedy`. The log gets the first one of a series.
+    /// Notes a text of the form `problem; remedy`. It is also logged, unless an earlier problem is still shown.
     pub(crate) fn note(&self, problem: String) {
         self.note_lasting(problem, Duration::ZERO);
     }

@@ -10,7 +10,7 @@ use super::client::{Client, Outgoing};
 use crate::http::message::error::UpstreamError;
 use crate::http::message::response::{discard, respond};
 
-/// Redirects that the node follows for one request.
+/// Maximum number of redirects that the node follows for one request.
 const MAX_REDIRECTS: usize = 5;
 
 /// Follows redirects to listed hosts, and for a blob or a manifest of a registry to any host. Returns the last response, and the headers of the
@@ -59,7 +59,7 @@ pub(super) async fn follow(
             },
             false => error,
         })?;
-        // A path alone would be taken for one of the origin.
+        // Make a relative `Location` absolute. It would otherwise be resolved against the origin, not the host that has sent it.
         if let Some(location) = response.headers_mut().get_mut(header::LOCATION)
             && let Some(whole) =
                 location.to_str().ok().and_then(|location| resolve(&next, location)?.to_string().parse().ok())

@@ -1,7 +1,7 @@
 //! The queue of one origin's background revalidations.
 //!
-//! They rest after a 429 or a 503, until the origin serves a request again. If all other requests are hits, nothing would show that.
-//! So single revalidations go on as *probes*.
+//! The queue pauses after a 429 or 503, until the origin serves a request again. If all client requests are hits, none reaches the origin.
+//! So an occasional revalidation still runs, as a *probe*.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl Default for Refreshes {
 }
 
 impl Refreshes {
-    /// Queues the revalidation of an object, unless it has one already or the origin needs a rest. Returns `false` if the queue is full.
+    /// Queues an object's revalidation, unless it has one, or the queue is paused and no probe is due. Returns `false` if full and not paused.
     ///
     /// `revalidation` returns whether it has got the origin's verdict.
     pub(crate) fn start(
@@ -73,7 +73,7 @@ impl Refreshes {
             return true;
         }
         if state.objects.len() >= MAX_QUEUED {
-            // Hits must not become requests to an origin that needs a rest.
+            // `false` would make the client revalidate for itself. That must not happen while the origin is overloaded.
             return is_probe;
         }
         if is_probe && !state.begin_probe(object) {

@@ -40,7 +40,7 @@ impl HttpOrigin {
 impl HttpOrigins {
     /// Returns the origin that other nodes have published with a name.
     pub(super) fn published(&self, name: &str) -> Option<Arc<HttpOrigin>> {
-        // An origin whose nodes are all down still has its copies here.
+        // Nodes that are down count too, so that this node can still find the objects that it has cached for their origin.
         let others =
             Vec::from_iter(self.listed(Some(name)).filter(|entry| !self.members.is_this(entry.node)));
         let gateways = others.iter().filter(|entry| entry.mark == MARK);
@@ -81,7 +81,7 @@ impl HttpOrigins {
         })
     }
 
-    /// Notes another node's origin on the disk, so that its copies are found after a restart without the directory.
+    /// Notes another node's origin on the disk, so that its cached objects are found after a restart without the directory.
     pub(in crate::http) fn note(&self, origin: &HttpOrigin) {
         if origin.server.is_none()
             && let Ok(name) = name::of_origin(&origin.name)

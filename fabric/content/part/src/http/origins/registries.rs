@@ -15,7 +15,7 @@ use crate::peer::wire;
 /// Maximum number of registries of one section whose connections and tokens are kept. Cached content does not depend on it.
 const MAX_REGISTRIES: usize = 256;
 
-/// A section with `registries`.
+/// An `[[origin]]` section with `registries` patterns, and the origins that were created for the matching registries.
 pub(super) struct Patterns {
     config: Registries,
     state: Arc<State>,

@@ -45,7 +45,7 @@ impl Records {
         }
     }
 
-    /// Whether a purge of a key has ended since its entry was loaded. Each purge costs an entry one search of the notes.
+    /// Whether a purge of a key has ended since its entry was loaded. The entry notes the epoch, so the purges are searched once for each.
     fn is_purged(&self, key: &Name, decoded: &Decoded) -> bool {
         let epoch = self.purges.epoch();
         if decoded.purge_epoch() == epoch {

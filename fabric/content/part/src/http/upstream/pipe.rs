@@ -21,11 +21,11 @@ use tokio::time::timeout;
 
 use crate::http::message::error::UpstreamError;
 
-/// The longest chunk.
+/// Maximum length of a chunk on the stream.
 const STEP: usize = 256 << 10;
-/// The memory of a wide pipe whose body is not read.
+/// Maximum memory that a pipe with the wide window holds while nobody reads its body.
 const PIPE_BYTES: u64 = (Window::WIDE.bytes + STEP) as u64;
-/// Pipes in each direction while the budget is used up.
+/// Maximum number of pipes in each direction while the memory budget is used up.
 pub(crate) const LANE_SLOTS: usize = 4;
 /// How long an upload waits for the memory of its pipe. Most clients give up after a minute.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(50);
@@ -43,7 +43,7 @@ pub(crate) struct Window {
 
 impl Window {
     const WIDE: Self = Self { bytes: 12 * STEP, step: STEP };
-    /// It fits into a connection's own buffers, and so needs no reservation. Each piece takes a round trip.
+    /// A window that fits into a connection's own buffers, and so needs no reservation. Each piece takes a round trip.
     const NARROW: Self = Self { bytes: PIECE_BYTES, step: PIECE_BYTES };
 
     pub(crate) fn new(is_narrow: bool) -> Self {

@@ -37,7 +37,7 @@ pub(crate) trait Tunnel: Send + Sync {
         header: RequestHeader,
         body: Body,
     ) -> BoxFuture<'a, Result<PeerResponse, UpstreamError>>;
-    /// Has nodes remove an object.
+    /// Tells `nodes` to remove an object from their caches.
     fn discard<'a>(&'a self, nodes: Vec<NodeId>, object: &'a Name) -> BoxFuture<'a, ()>;
     /// Returns whether an upgrade explains the failure of a request to `node`. If so, this pauses for the caller's next attempt.
     fn awaits_upgrade(&self, node: NodeId) -> BoxFuture<'_, bool>;
@@ -68,13 +68,13 @@ pub(crate) struct RequestHeader {
     pub(crate) is_encrypted: bool,
     #[prost(bool, tag = "11")]
     pub(crate) has_body: bool,
-    /// The place in a [trace], if there is one.
+    /// The encoded [trace] context. It is empty if the request is not traced.
     #[prost(bytes = "vec", tag = "12")]
     pub(crate) trace: Vec<u8>,
     /// The digest that a `HEAD` has told for the URL, if any.
     #[prost(bytes = "vec", tag = "13")]
     pub(crate) expected: Vec<u8>,
-    /// Whether the body waits for a response header with status 100.
+    /// Whether the sender holds back the request body until it gets `100 Continue`.
     #[prost(bool, tag = "14")]
     pub(crate) expects_continue: bool,
     /// The index of the only stripe that the asker wants.
@@ -87,7 +87,7 @@ pub(crate) struct RequestHeader {
     #[prost(bool, tag = "17")]
     pub(crate) is_narrow: bool,
     // Do not reuse tag 18.
-    /// The [list](super::spelling) of the header names with capital letters.
+    /// The [list](crate::http::message::spelling) of the header names with capital letters.
     #[prost(bytes = "vec", tag = "19")]
     pub(crate) spelling: Vec<u8>,
     /// The version that may come by name. It is empty for any version, and absent for none.
