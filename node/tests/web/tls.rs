@@ -8,7 +8,7 @@ use cluster_tests::nginx::Nginx;
 use crate::client::{Shell, begin, get, sha256};
 use crate::nodes::{LISTEN, listener};
 use crate::origin::{Origin, Reply};
-use crate::support::Node;
+use crate::support::{Node, wait};
 use crate::{MIB, random};
 
 /// Writes `NAME.crt` and `NAME.key`: a self-signed certificate for the loopback address.
@@ -167,4 +167,6 @@ fn one_origin_mirrors_the_listed_registries_and_counts_the_others() {
     }
     assert_eq!(pull(unlisted.address).status, 404);
     assert_eq!(node.metric("smartswitch_content_unlisted_registry_requests_total") as u64, 1);
+    let series = "smartswitch_content_responses_total{origin=\"images\",result=\"complete\"} 6\n";
+    wait("six complete responses", || node.http("/metrics").1.contains(series).then_some(()));
 }

@@ -41,9 +41,11 @@ impl HttpOrigins {
             let create = || {
                 let config = patterns.config.origin(registry).ok_or(())?;
                 // The registries share their counters, their notes and their bandwidth, but each fails alone.
-                let State { metrics, limiter, stale, rate_limit, last_rate_limit, .. } = &*patterns.state;
+                let State { metrics, responses, limiter, stale, rate_limit, last_rate_limit, .. } =
+                    &*patterns.state;
                 let state = State {
                     metrics: Arc::clone(metrics),
+                    responses: Arc::clone(responses),
                     limiter: Arc::clone(limiter),
                     stale: Arc::clone(stale),
                     rate_limit: Arc::clone(rate_limit),
