@@ -105,7 +105,7 @@ pub(crate) use upstream::tunnel::WEB;
 
 /// The polling interval for the health of the drives.
 const DRIVE_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum time by which missed invalidations delay a stop or an upgrade.
+/// Maximum time that a stop or an upgrade waits to write the invalidations that a drive has missed.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The HTTP cache of this node.
@@ -166,7 +166,7 @@ impl Web {
         let mut before = self.cache.store.drive_state();
         loop {
             tokio::time::sleep(DRIVE_PAUSE).await;
-            // With only one drive, no list of cached ranges is made while it is out of use, so none can be outdated.
+            // Drop the lists of cached ranges when a drive's state changes. Skip this for a single drive: no list is made while it is out of use.
             if std::mem::replace(&mut before, self.cache.store.drive_state()) != before && count > 1 {
                 self.forget_misses();
             }
@@ -174,7 +174,7 @@ impl Web {
         }
     }
 
-    /// Writes the invalidations that a drive has missed, if it has just returned. They are lost when the process ends.
+    /// Writes the invalidations that a drive has missed, if it has just returned. Call this before exit, because they are held only in memory.
     pub(crate) async fn save_invalidations(&self) {
         _ = tokio::time::timeout(SAVE_TIMEOUT, self.cache.records.repeat_invalidations()).await;
     }
@@ -285,7 +285,7 @@ impl Web {
 
 /// Builds a [`PeerResponse`], and completes its `facts` with those that depend on the request.
 fn with_facts(request: &ClientRequest, response: Response, mut facts: PeerFacts) -> PeerResponse {
-    // A node without the origin has its pages rewritten by its peer.
+    // Set the flag if the origin is not configured on this node, because a peer then rewrites the pages.
     facts.may_be_rewritten |= !request.origin.is_own();
     facts.is_answered = request.retry_policy.is_answered();
     PeerResponse { response, facts }

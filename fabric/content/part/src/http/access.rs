@@ -85,7 +85,7 @@ impl AccessCache {
         let now = (now(), origin.clock.now());
         let (mut cached, permit) =
             origin.permits.recall(http, request.reader(), (selection, ranges.coverage), now);
-        // A registry may have deleted a blob, and still allow the rest of its repository.
+        // Ignore the repository-wide permission for a URL that was written: the registry may have deleted this blob and still allow the others.
         if cached.has_scope && http.rules.is_registry && self.records.was_written(&http.key) {
             cached.has_scope = false;
         }
@@ -113,14 +113,14 @@ impl AccessCache {
         let has_begun = self.downloads.find(&request.http, record.body.version(), now()).is_some();
         let proof = proof::for_peer(&request.http, record, has_begun, request.origin.clock.now())?;
         let mut permission = Permission::by_proof(cached, proof);
-        // With a lifetime, the peer would promise its client the missing bytes without asking the origin.
+        // Send no TTL with an incomplete body. With one, the peer would promise its client the missing bytes without asking the origin.
         if cached.coverage != Coverage::Complete {
             permission.freshness = None;
         }
         Some(permission)
     }
 
-    /// Whether the selection is not superseded, and has no gap beyond the lookahead. The origin might refuse to fill a gap, and so cut the response.
+    /// Whether the selection is current and has no gap beyond the lookahead. The origin might refuse to fill a gap, which would cut the response.
     async fn needs_no_origin(&self, request: &ClientRequest, selection: &Selection) -> bool {
         let Selection { record, range, .. } = selection;
         !self.records.is_superseded(&request.http, record).await
@@ -139,7 +139,7 @@ impl AccessCache {
         keep: Option<Keep>,
     ) -> Option<Permission> {
         let effects = evidence::learn(&request.http, occasion, response);
-        // A reader that finds the new record must find its permissions too.
+        // Apply the permits before the record changes, so that a reader that finds the new record also finds its permits.
         request.origin.permits.apply(&request.http, request.reader(), &effects, response, request.stamp);
         let Effects { changes, grant, .. } = effects;
         for change in changes {

@@ -39,11 +39,11 @@ pub(crate) struct PeerRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub(super) enum Role {
-    /// Any source.
+    /// Any source, for a peer that uses this node as its gateway to the origin. It gets and uses permits as a client does.
     Client = 0,
-    /// Any source, for a child in the distribution tree. The origin is asked for its permission each time.
+    /// Any source, for a child in the distribution tree or a pooled read. Unlike `Client`, it neither gets nor uses permits.
     Parent = 1,
-    /// Only bytes that this node has stored already, with the origin's permission.
+    /// Only bytes that this node has stored already, like `only-if-cached`.
     Holder = 2,
     /// Only the origin.
     Relay = 3,

@@ -66,7 +66,7 @@ pub(super) fn pass(request: &Arc<ClientRequest>, response: Response, from: Fetch
     };
     let body = if body.is_end_stream() { body } else { Body::new(body.inspect_frame(count)) };
     let mut response = response::respond(head.status, head.headers, body);
-    // A 304 has the case of its header names in hyper's extension. Other responses have it in a header.
+    // Copy the extension in which hyper keeps the case of header names, because a 304 needs it. Other responses carry the case in a header.
     if let Some(Spelling(extensions)) = head.extensions.get::<Spelling>() {
         response.extensions_mut().extend(extensions.clone());
     }

@@ -28,7 +28,7 @@ pub(super) async fn migrate(
     records.lookup(&request.http).await
 }
 
-/// Removes an object that was decrypted with a client's key, and that an earlier release has cached. Loading its record does that.
+/// Removes an object that an earlier release cached after it was decrypted with a client's key. Loading its record triggers the removal.
 pub(super) async fn remove_decrypted(store: &dyn Store, records: &Records, request: &ClientRequest) {
     let former = former_key_with_records(store, request).await;
     _ = records.all(former.as_ref().unwrap_or(&request.http.key)).await;
@@ -42,7 +42,7 @@ pub(super) fn all_keys(
 ) -> impl Iterator<Item = Name> + use<> {
     let key = cache_key(&request.origin, host_of(&request.http), path, query);
     let former = former_keys(request, key.as_ref(), path, query);
-    // A lookup may move a record meanwhile, so today's key comes last.
+    // Return the current key last, because a concurrent lookup may move a record from a former key to it.
     former.into_iter().chain(key)
 }
 

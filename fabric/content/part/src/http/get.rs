@@ -45,11 +45,11 @@ use revalidate::Candidate;
 
 /// The next thing to do for a request.
 enum Phase {
-    /// Find the entry for the request. With a [`Wait`], it has missed before, and has the cache lock or has waited for it.
+    /// Find the entry for the request. A [`Wait`] means that the request has missed before, and holds the cache lock or has waited for it.
     Lookup(Option<Wait>),
     /// Take the cache lock, or wait for an equal request that has it.
     Lock(Miss),
-    /// Look for a proof that the client may have an entry without the origin.
+    /// Look for a proof that lets the client have the entry without a request to the origin.
     Check(Candidate),
     /// Ask the origin whether the client may have an entry.
     Revalidate(Candidate),
@@ -112,7 +112,7 @@ async fn enter(cache: &Arc<Cache>, request: &Arc<ClientRequest>, phase: Phase) -
     }
 }
 
-/// Answers a request that may use the cache. Retries transient failures, but only once the origin has answered this request before.
+/// Answers a request that may use the cache. Retries a transient failure only if the origin has already responded to this request once.
 pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> Answer {
     let attempt = || async move {
         let answer = enter(cache, request, Phase::Lookup(None)).await;
@@ -134,7 +134,7 @@ pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> 
     request.retries().run(attempt).await.unwrap_or_else(|last| *last)
 }
 
-/// Answers a request from the cache alone, because the origin is unavailable. Returns `None` if the cache may not.
+/// Answers a request from the cache alone, because the origin is unavailable. Returns `None` if no entry may be served stale.
 pub(super) async fn answer_stale(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,

@@ -22,7 +22,7 @@ use super::origin_client::client::STALL;
 use super::public_check::{RECHECK, has_expired};
 use super::request::ClientRequest;
 
-/// Maximum length of the description of a revision that is read for its commit. It lists all files.
+/// Maximum length of a revision's JSON description that is parsed for its commit. The limit is high because the JSON lists all files.
 const MAX_REVISION_BYTES: u64 = 16 << 20;
 
 /// Answers a `GET` or `HEAD` for a hub.
@@ -63,7 +63,7 @@ async fn answer_or_substitute(
     let reason = match &answer {
         Ok(CacheResponse { outcome: Outcome::Bypass(Reason::OriginError), .. }) => Reason::OriginError,
         Ok(CacheResponse { response, .. }) => {
-            // The repository may have become private or gated, and this URL has no record that could note it.
+            // Mark the substitute private after a denial. The repository may have become private or gated, and this URL has no record to note that.
             if request.http.is_anonymous()
                 && is_denied(response.status())
                 && let Some(record) = cache.records.lookup(&substitute.http).await
@@ -100,7 +100,7 @@ async fn substitute(cache: &Cache, request: &ClientRequest, resource: Resource<'
         return None;
     }
     let mut substitute = request.anonymous(&http.path, http.query.as_deref())?;
-    // The branch's commit counts only if the URL has no record of its own, public or not.
+    // Fall back to the branch's commit only if the URL has no anonymous record of its own, public or not.
     if cache.records.lookup(&substitute.http).await.is_none() {
         let revision = match (resource.kind, resource.has_commit()) {
             (Kind::Revision, false) => resource.revision.to_owned(),
@@ -148,7 +148,7 @@ async fn needed_check(
 ) -> Option<ClientRequest> {
     let mut check = request.anonymous(&request.http.path, request.http.query.as_deref())?;
     let known = cache.records.lookup(&check.http).await;
-    // All users share the bytes of a file, so a `HEAD` is enough. A listing differs by user, so its anonymous body must be fetched.
+    // Use `GET` for a listing, which differs by user, and for an empty file. Otherwise `HEAD` is enough, because all users share a file's bytes.
     let needs_body = status == StatusCode::OK && (resource.kind != Kind::File || body::is_empty(response));
     let refused = request.origin.server.as_ref()?.private.get(&scope(resource));
     let is_needed = match &known {
@@ -168,7 +168,7 @@ async fn needed_check(
     is_needed.then(|| check.into_background())
 }
 
-/// Makes the public body of a listing hot, because clients with a token read only their own. Returns whether it is still cached.
+/// Marks the public body of a listing as hot, because clients with a token never read it and it would be evicted. Returns whether it is cached.
 async fn keep_body(cache: &Cache, object: &Object) -> bool {
     for name in (0..object.chunks()).filter_map(|index| object.chunk(index).ok()) {
         cache.store.make_hot(name.as_name());
@@ -184,7 +184,7 @@ async fn run_check(cache: Arc<Cache>, check: Arc<ClientRequest>) -> Option<()> {
         .await
         .into_lock()?;
     let CacheResponse { response, .. } = get::answer(&cache, &check).await.ok()?;
-    // A 429 pauses the checks too, because they use up the rate limit of anonymous clients.
+    // Pause the checks after a denial, and also after a 429, because they use up the rate limit of anonymous clients.
     if is_denied(response.status()) || response.status() == StatusCode::TOO_MANY_REQUESTS {
         check.origin.server.as_ref()?.private.insert(scope(Resource::of(&check.http)?), Instant::now());
     }

@@ -1,4 +1,4 @@
-//! Reads the lists of a bucket while they pass. They tell which cached versions are current.
+//! Reads bucket listings as they pass to the client. A listing shows which cached versions are current.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::request::ClientRequest;
 /// Maximum time for which a bucket listing is buffered before the client gets it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Notes the versions in the response to a request for a list. The client gets no byte before that, because it may read files at once.
+/// Notes the versions in a bucket listing. The response is held back until then, because the client may request the listed files at once.
 pub(super) async fn note(cache: &Cache, request: &ClientRequest, mut list: List, response: &mut Response) {
     if response.status() != StatusCode::OK || outcome::is_unconfirmed(response.headers()) {
         return;

@@ -50,7 +50,7 @@ pub(crate) struct Locator {
 }
 
 impl Locator {
-    /// Returns the record of the body that was found to have a digest. It may belong to another URL.
+    /// Returns the record of a cached body whose SHA-256 was verified to be `digest`. The record may belong to another URL.
     pub(super) async fn verified(
         &self,
         request: &ClientRequest,
@@ -97,11 +97,11 @@ impl Locator {
         let ranges = self.coverage(request, object, &first, lookahead).await;
         match ranges.coverage {
             Coverage::Complete => ranges,
-            // A reader of this node may be requesting the same slice now. The read engine lets them share it.
+            // Report the start as cached, because a local reader may be fetching this slice now. The read engine then shares that transfer.
             _ if request.caller.continues_download() && self.content.downloads().has(object) => {
                 Coverage::Start.into()
             }
-            // Only the owner knows whether the request needs the origin.
+            // Report a miss, so that the request goes to the slice's owner. Only the owner knows whether the origin is needed.
             _ if slices::is_owned_elsewhere(request) => Coverage::Nothing.into(),
             _ => ranges,
         }
@@ -115,7 +115,7 @@ impl Locator {
         lookahead: u64,
     ) -> CachedRanges {
         let Selection { record, range, .. } = selection;
-        // The gaps of a body without a strong validator cannot be filled.
+        // Ignore the lookahead and check the whole range if there is no strong validator, because a gap could not be filled later.
         let end = if record.body.validator == Validator::Weak {
             range.end
         } else {
@@ -135,7 +135,7 @@ impl Locator {
                 is_arriving = true;
                 continue;
             }
-            // A transfer may have stored these bytes just before it ended.
+            // Check the store again before reporting a gap, because a transfer may have stored these bytes just before it ended.
             if self.content.objects().cached_until(object, position..position + 1).await <= position {
                 break;
             }

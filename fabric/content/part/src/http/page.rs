@@ -52,7 +52,7 @@ impl Rewrite {
             return None;
         }
         let client_accepts_gzip = fields::accepts(&request.http.headers, header::ACCEPT_ENCODING, &GZIP);
-        // AWS clients sign `Accept-Encoding: identity`, so asking for gzip would break the signature.
+        // Request gzip unless a signed request does not accept it. AWS clients sign `Accept-Encoding: identity`, so a change breaks the signature.
         let asks_for_gzip = client_accepts_gzip || !request.http.is_signed();
         let encoding = if asks_for_gzip { GZIP.clone() } else { HeaderValue::from_static("identity") };
         request.http.headers.insert(header::ACCEPT_ENCODING, encoding);
@@ -125,7 +125,7 @@ fn rewriter(ClientRequest { http, origin, .. }: &ClientRequest) -> Option<Rewrit
 fn rewritten(body: Body, page: Page) -> impl Stream<Item = Result<Vec<u8>, BoxError>> {
     stream::try_unfold(Some((body.into_data_stream(), page)), |state| async move {
         let Some((mut input, mut page)) = state else { return Ok(None) };
-        // A large page takes long to rewrite, and other connections share the thread.
+        // Yield between pieces, because a large page takes long to rewrite and other connections share the thread.
         if !page.needs_input() {
             tokio::task::yield_now().await;
         }

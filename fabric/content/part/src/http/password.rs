@@ -27,19 +27,19 @@ use super::request::ClientRequest;
 
 /// Maximum length of an upload that is kept in memory, so that it can be sent again after a 401.
 const MAX_BUFFERED_BYTES: u64 = 8 << 20;
-/// The header value that explains the refusal of a request without its password.
+/// The value of `x-smartswitch-password`, which explains a 4xx response to a request whose password was withheld.
 const WITHHELD: &str = "withheld, because the origin had not asked for one; if it is meant for this origin, set credentials = \"all\" there";
 
 /// Whether a request first goes to its origin without its password.
 ///
-/// The first node with the origin's section decides. So the password reaches no peer that knows less about the client's other origins.
+/// The first node that has the origin in its configuration decides, because later peers know less about the client's other origins.
 pub(super) fn is_withheld(origins: &HttpOrigins, request: &ClientRequest) -> bool {
     let Some(server) = &request.origin.server else { return false };
     let decides_here = match request.caller {
         Caller::Client => true,
-        // The node's own requests have a password that the operator has given for this very origin.
+        // Never withhold the password of the node's own requests, because the operator has given it for this origin.
         Caller::Node | Caller::Background { .. } => false,
-        // A peer that sets `wants_original` has the origin's section, and so has decided already.
+        // Do not decide again if the peer sets `wants_original`: it has the origin in its configuration, and has decided already.
         Caller::Peer(_) => !request.wants_original,
     };
     decides_here
@@ -49,7 +49,7 @@ pub(super) fn is_withheld(origins: &HttpOrigins, request: &ClientRequest) -> boo
         && origins.may_have_other_than(&request.origin)
 }
 
-/// Notes whether a response asks for passwords.
+/// Notes that the origin wants passwords, if it demands one in response to a request without `Authorization`.
 pub(super) fn observe(request: &ClientRequest, response: &Response) {
     if let Some(server) = &request.origin.server
         && Demand::of(&request.http, response.status(), response.headers()) == Demand::Password

@@ -59,7 +59,7 @@ pub(crate) async fn recheck(records: &Arc<Records>, request: &Arc<ClientRequest>
     apply(records, request, &record, new_check(&record)?).await
 }
 
-/// Renews or ends the lifetime of one record. No other record gets the result, because a registry may have deleted just this one.
+/// Renews or ends the TTL of one record. The result is not shared with other records, because a registry may have deleted just this one.
 pub(super) async fn renew(records: &Records, request: &ClientRequest, record: &Record) {
     let Some(server) = &request.origin.server else { return };
     let access = match probe(server, request, record).await {
@@ -93,7 +93,7 @@ async fn apply(
     if request.origin.server.as_ref()?.private.get(&repository).is_some_and(|at| at.elapsed() < RECHECK) {
         return None;
     }
-    // A prefetch waits for the check, so that its image is marked as public when it ends. A finished check only needs its write.
+    // Wait up to `STALL` for a prefetch, so that its image is marked public when it ends, and for a finished check, which only has to write.
     let wait = if request.caller.is_this_node() || check.is_public.initialized() {
         STALL
     } else {
@@ -135,7 +135,7 @@ async fn probe(server: &Server, request: &ClientRequest, record: &Record) -> Fin
     if request.http.manifest_of().is_some() {
         return send(Method::HEAD).await;
     }
-    // The registry answers a `HEAD` itself, but may redirect a `GET`.
+    // Try `HEAD` first, because the registry answers it itself, whereas it may redirect a `GET`. Fall back to a one-byte `GET`.
     if !server.refuses_head.load(Ordering::Relaxed)
         && let public @ Finding::Public(_) = send(Method::HEAD).await
     {

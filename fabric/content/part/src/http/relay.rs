@@ -58,7 +58,7 @@ async fn relay_write(
         response.as_deref().map_or(&no_headers, Response::headers),
     );
     invalidate(cache, request, &changed, status).await;
-    // S3 answers a copy or the end of a multipart upload with 200 before it has executed it. So invalidate again when the body ends.
+    // Invalidate again when the body ends, because S3 answers a copy or the end of a multipart upload with 200 before it has executed it.
     if let Some(response) = response
         && status == Some(StatusCode::OK)
         && request.http.rules.reads_lists()
@@ -90,7 +90,7 @@ async fn invalidate(
             } else if !request.http.rules.permission_folders.is_empty()
                 && !status.is_some_and(decision::is_denial)
             {
-                // The origin may have executed a write whose response is lost, or is an error.
+                // End the confirmations even without a success, because the origin may have executed a write whose response is lost or is an error.
                 cache.records.end_confirmations(&key).await;
             }
         }

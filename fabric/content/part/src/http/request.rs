@@ -23,9 +23,9 @@ use crate::reply::SOURCES;
 
 /// A request without its body.
 pub(crate) struct ClientRequest {
-    /// The request as the decisions see it.
+    /// The request in the form that the decision functions of `fabric-web` take.
     pub(super) http: fabric_web::Request,
-    /// The case of its header names.
+    /// The original upper and lower case of the request's header names.
     pub(crate) spelling: Spelling,
     pub(super) origin: Arc<HttpOrigin>,
     pub(super) client: IpAddr,
@@ -172,7 +172,7 @@ impl ClientRequest {
         Reader { address: self.client, connection: self.connection, uses_permits: self.caller.uses_permits() }
     }
 
-    /// Compares the version in the headers of a response with the client's last list.
+    /// Compares the version in the headers of a response with the client's last bucket listing.
     pub(super) fn listed(&self, response: &HeaderMap) -> Listed {
         self.origin.permits.listed(&self.http, self.reader(), response, super::clock::now())
     }
@@ -213,7 +213,7 @@ impl ClientRequest {
         }
     }
 
-    /// Returns the label of the request's route. A path that any client has read with credentials stays hidden, as it does in `ls`.
+    /// Returns the label of the request's route. A request with credentials replaces the `present` label with one that hides the path, as in `ls`.
     pub(super) fn label(&self, present: Option<String>) -> String {
         match self.http.is_anonymous() {
             true => present.unwrap_or_else(|| format!("/{}{}", self.origin.name, self.http.path)),

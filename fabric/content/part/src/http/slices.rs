@@ -44,8 +44,8 @@ pub(super) fn first(request: &ClientRequest, selection: &Selection) -> Range<u64
 
 /// Whether the missing bytes of a selection are requested before its status line.
 ///
-/// A client that seeks will probably leave before a gap. So that is requested early only if a token may expire, and if the request
-/// can skip the cached bytes.
+/// For a seek they normally are not, because the client will probably leave before it reaches a gap. The exception is a request with
+/// credentials, which may expire, provided that its range can be changed to skip the cached bytes.
 pub(super) fn secures(request: &ClientRequest, selection: &Selection) -> bool {
     !selection.may_be_seek() || !request.http.is_anonymous() && !request.http.fixes_range()
 }
@@ -55,7 +55,7 @@ pub(super) fn is_owned_elsewhere(request: &ClientRequest) -> bool {
     request.placement.as_ref().is_some_and(|placement| placement.owner(request.first_byte()).is_some())
 }
 
-/// Returns where the record of a new response is kept. The disk needs none for a file that only its owner stores.
+/// Returns the storage tier for a new record: memory only for a pooled file of one slice that another node has sent, and otherwise disk.
 pub(super) fn keep(request: &ClientRequest, record: &Record, from: FetchedFrom) -> Keep {
     let is_elsewhere =
         request.placement.is_some() && from != FetchedFrom::Origin && record.body.length <= SLICE_LEN;

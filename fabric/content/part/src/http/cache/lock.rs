@@ -46,7 +46,7 @@ impl Turn {
 }
 
 impl CacheLock {
-    /// Lets the waiters get [`Turn::Released`] when the lock is dropped.
+    /// Makes the waiters get [`Turn::Released`] once the lock is dropped. This call does not wake them.
     pub(crate) fn release_waiters(&self) {
         if let Some(is_released) = self.locks.0.lock().get(&self.key) {
             is_released.send_replace(true);

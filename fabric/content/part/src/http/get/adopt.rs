@@ -54,20 +54,20 @@ pub(super) async fn candidate(
     let freshness = fetched.facts.freshness.filter(|left| left.unconfirmed() < max_age);
     record.freshness = freshness.map(|left| left.received(request.arrival()));
     record.confirmations.receive(request.arrival(), max_age);
-    // The version of a download that has begun must not replace a newer one.
+    // When continuing a download, store its record only if none is cached and no purge outdates it. It must not replace a newer version.
     let is_current = !fetch.is_continuation || known.is_none() && !predates_purge;
     let record = match known {
-        // This node's own record may be the newer one.
+        // For a `HEAD`, reject the peer's record, because this node's own may be newer.
         Some(_) if http.method == Method::HEAD => return None,
-        // This node may have seen a refusal that the peer has not.
+        // For the same body, prefer this node's record, because it may reflect a refusal that the peer has not seen.
         Some(known) if known.body == record.body => known,
-        // Either version may be the newer one.
+        // Reject a different version that was not requested, because it may be older than the cached one.
         Some(_) if takes_any_version => return None,
         _ => Arc::new(record),
     };
     let selection = decision::select(http, &record)?;
     if http.method == Method::HEAD {
-        // The record is of use only if it makes a hit. It is not stored, because peers would take this node for a holder.
+        // Use the record only if it gives a hit. Do not store it, because peers would then assume that this node has the body.
         let entry = cache.access.entry(request, selection, Coverage::Complete.into());
         let is_hit = proof::for_hit(http, &entry.cached).is_some_and(|proof| proof != Proof::Immutable);
         return is_hit.then(|| entry.into());

@@ -84,20 +84,20 @@ pub(super) fn refresh(cache: &Arc<Cache>, request: &ClientRequest, record: &Reco
         return false;
     }
     let cache = Arc::clone(cache);
-    // The large future is allocated only when its turn has come.
+    // Box the large future inside this block, so that a queued revalidation does not allocate it until it runs.
     let is_settled = async move { Box::pin(renew(&cache, &Arc::new(anonymous))).await };
     origin.state.refreshes.start(&origin.state.budget, &record.object.name, is_settled)
 }
 
-/// Renews the lifetime of a request's record if the origin confirms it, and ends it after any other response but an outage.
-/// Returns whether either has happened.
+/// Revalidates a request's record. A confirmation renews its TTL, an outage leaves it unchanged, and any other response expires it.
+/// Returns `true` if the record is no longer due for revalidation.
 async fn renew(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> bool {
     let Some(record) = due_record(cache, request).await else { return true };
     if request.http.rules.is_registry {
         public_check::renew(&cache.records, request, &record).await;
     } else if let Some(selection) = decision::select(&request.http, &record) {
         let entry = cache.access.entry(request, selection, Coverage::Complete.into());
-        // No client waits, so an error is not worth a further request.
+        // Send one revalidation and do not retry after an error, because no client is waiting.
         let is_outdated = match ask_origin_in_time(cache, request, &entry.cached).await {
             Ok(Revalidation::Forward(fetched)) => {
                 replace_index(cache, request, &record, fetched).await;
@@ -119,7 +119,7 @@ async fn due_record(cache: &Cache, request: &ClientRequest) -> Option<Arc<Record
     record.freshness?.at(request.origin.clock.now()).is_some_and(Freshness::is_due).then_some(record)
 }
 
-/// Reads the response to the revalidation of an index into the cache. Any other outdated record has stopped being public already.
+/// Caches the response that replaces an outdated [index](super::index). Does nothing for other records, which are no longer public by now.
 async fn replace_index(cache: &Arc<Cache>, request: &Arc<ClientRequest>, old: &Record, fetched: Fetched) {
     if old.body.validator != Validator::Weak {
         return;
@@ -135,7 +135,7 @@ async fn replace_index(cache: &Arc<Cache>, request: &Arc<ClientRequest>, old: &R
         let Some(Ok(bytes)) = body.next().await else { return };
         length += bytes.len() as u64;
     }
-    // The new body cannot be cached, so later clients must wait for the origin.
+    // The new body cannot be cached. Mark the old record private, so that later clients wait for the origin and do not get the old body.
     if has_body && request.http.is_anonymous() {
         cache.records.set_access(&request.http, old, Access::Private, request.began).await;
     }

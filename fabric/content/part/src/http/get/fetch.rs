@@ -29,7 +29,7 @@ pub(super) struct Fetch {
 
 impl Fetch {
     pub(super) fn new(cache: &Cache, request: &ClientRequest, miss: &Miss, lock: Option<CacheLock>) -> Self {
-        // A body by name is of no use if this node lacks the origin's rules, or if the client's conditional request will probably get a 304.
+        // Do not request a body by name if this node lacks the origin's rules, if a 304 is likely, or if peers may have an outdated version.
         let gains_by_name = request.origin.is_own()
             && !fields::revalidates(&request.http.headers)
             && !cache.records.may_be_outdated_at_peers(&request.http.key);
@@ -85,7 +85,7 @@ pub(super) async fn fetch_directly(
     }
 }
 
-/// Learns from the response to the client's own request, and returns [`Phase::Store`]. Releases the lock's waiters if they cannot share it.
+/// Learns from the response to the client's own request, and returns [`Phase::Store`]. Releases the lock's waiters if they cannot share the response.
 async fn receive(
     cache: &Cache,
     request: &Arc<ClientRequest>,
@@ -101,7 +101,7 @@ async fn receive(
     Phase::Store(Box::new(learn(cache, request, fetched).await), reason, lock)
 }
 
-/// Learns what the response to the client's own request proves about the cached one, which may be on a drive that is out of use.
+/// Applies what the response to the client's own request proves about the cached record, even if that is on a drive that is out of use.
 pub(super) async fn learn(cache: &Cache, request: &Arc<ClientRequest>, fetched: Fetched) -> Fetched {
     let drives = cache.store.drive_state();
     let record = cache.records.lookup(&request.http).await;
@@ -130,7 +130,7 @@ async fn send(
         return request.origin.state.health.guard(fetch()).await;
     }
     let is_head = http.method == Method::HEAD;
-    // Other requests find the holders through their distribution tree.
+    // Look up the peers that have this URL only if the request has no distribution tree. Otherwise the tree leads to them.
     let has_no_tree = is_head || http.is_index() && !cache.records.may_collapse(http);
     let holders = if has_no_tree { cache.upstream.holders(request).await } else { Vec::new() };
     if is_head

@@ -60,7 +60,7 @@ impl Index {
         let response = fetched.response;
         let length = response.headers().typed_get().map(|ContentLength(length)| length);
         if length == Some(0) {
-            // hyper never polls an empty body.
+            // Store an empty index now, because hyper never polls an empty body.
             Box::pin(index.store(true)).await;
             return response;
         }
@@ -68,7 +68,7 @@ impl Index {
             let data = body.next().await.transpose()?;
             if let Some(mut filling) = index.take() {
                 filling.buffer.extend_from_slice(data.as_deref().unwrap_or_default());
-                // hyper does not read a body beyond its length.
+                // Treat the body as complete at its `Content-Length`, because hyper then stops polling and the end of the stream is never seen.
                 let is_complete =
                     data.is_none() || length == Some(filling.stored + filling.buffer.len() as u64);
                 index = filling.store(is_complete).await;
@@ -99,8 +99,8 @@ impl Index {
             .learn(&request, Occasion::Admission(&selection), head.evidence(request.arrival()), None)
             .await;
         let record = selection.record;
-        // An origin without validators sends a long index anew for each request. Its old versions would push out other objects.
-        // A version that has a reader stays, because nothing could resume its download.
+        // Remove the old version of a long index without validators. Each request brings a new one, and they would evict other objects.
+        // Keep a version that still has a reader, because its download could not be resumed.
         if let Some(old) = known.filter(|known| {
             known.object != record.object
                 && known.object.chunks() > 1
@@ -123,7 +123,7 @@ impl Index {
         if range.end > self.cache.max_unattended {
             return None;
         }
-        // An unchanged index is there already. The read counts as a use, which keeps it cached.
+        // Write the chunk only if it is missing; that of an unchanged index is cached already. The read counts as a use, which delays eviction.
         if length > 0 && objects.read(&record.object, range.start).await.is_none() {
             let mut bytes = chunk::empty(length);
             bytes.extend_from_slice(&self.buffer[..length]);

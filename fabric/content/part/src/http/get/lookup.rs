@@ -17,7 +17,7 @@ use crate::http::earlier;
 use crate::http::locator::lookahead;
 use crate::http::request::ClientRequest;
 
-/// Maximum number of misses after which a request waits for another reader, or takes a body by name. Either may bring an outdated version.
+/// Maximum number of misses for which a request may wait for another reader or take a body by name. Both can yield an outdated version.
 const MAX_SHARED_MISSES: usize = 2;
 
 /// The cause of a miss.
@@ -77,7 +77,7 @@ pub(super) async fn entry(cache: &Cache, request: &ClientRequest, record: Arc<Re
     Some(cache.access.entry(request, selection, ranges))
 }
 
-/// Returns an entry with the body that another URL has brought, if the request is known to have the same digest.
+/// Returns an entry with a body that was cached under another URL, if the request's body is known to have the same digest.
 pub(super) async fn borrowed_entry(cache: &Cache, request: &ClientRequest) -> Option<CacheEntry> {
     let http = &request.http;
     if http.method != Method::GET {
@@ -85,14 +85,14 @@ pub(super) async fn borrowed_entry(cache: &Cache, request: &ClientRequest) -> Op
     }
     let verified = cache.locator.verified(request, cache.records.expected(http)).await?;
     let mut record = verified.borrowed_by(http)?;
-    // Images share layers, and a client pulls each of them from only one repository.
+    // Let a blob inherit the public flag of the cached copy. Images share layers, and a client pulls each layer from only one repository.
     record.is_public = http.rules.is_blob(&http.path) && cache.records.is_public(&verified.object).await;
     let mut entry = entry(cache, request, Arc::new(record)).await?;
     entry.cached.is_borrowed = true;
     Some(entry)
 }
 
-/// Returns the phase after a lookup. After a `wait`, another reader may have brought the entry.
+/// Returns the phase after a lookup. After a `wait`, another reader may have cached the entry.
 pub(super) fn next_phase(
     cache: &Cache,
     request: &ClientRequest,
@@ -115,7 +115,7 @@ pub(super) fn next_phase(
 /// Takes the cache lock or waits for it, unless the request cannot share a response. `misses` counts its misses, including this one.
 pub(super) async fn lock(cache: &Cache, request: &ClientRequest, miss: Miss, misses: usize) -> Phase {
     let http = &request.http;
-    // The origin may send each user a different small body. After one useless wait for another reader, go straight to the origin.
+    // After one useless wait for another reader, go straight to the origin, because it may send each user a different small body.
     let may_be_personal = matches!(&miss, Miss::Replaced { new, .. } if new.length <= MAX_UNSHARED_BYTES)
         && !http.is_anonymous();
     if misses > 1 && may_be_personal && request.origin.is_own() {

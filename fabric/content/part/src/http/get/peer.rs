@@ -26,11 +26,11 @@ use crate::http::message::fetched::ResponseKind;
 use crate::http::request::ClientRequest;
 use crate::http::{delivery, slices};
 
-/// A peer waits this much longer for the cache lock than a client, if the lock's holder waits for another peer. That may be deep in a
-/// distribution tree, where each level waits for the origin.
+/// Additional wait for the cache lock by a peer's request, after a client's timeout has passed. It applies if the miss goes to another
+/// peer, because the response may then pass many levels of a distribution tree, each of which waits for the origin.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
-/// Maximum wait for the first bytes of a body that may be another user's. The origin is then asked, because this client's credentials
-/// could not hedge the transfer of such a body.
+/// Maximum wait for the first bytes of a private body that is served by name. The request is then revalidated with the origin, because
+/// the transfer may be another user's, and this client's credentials cannot be used to hedge it.
 const BY_NAME_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Runs the phases of a peer's request, from `phase` on.
@@ -44,7 +44,7 @@ pub(super) async fn run(
     loop {
         phase = match phase {
             Phase::Done(answer) => return answer,
-            // This is the status of `only-if-cached` (RFC 9111, section 5.2.1.7). The peer asks elsewhere.
+            // The peer wants cached bytes only, so answer 504 as for `only-if-cached` (RFC 9111, section 5.2.1.7). It then tries another source.
             Phase::Lock(_) | Phase::FetchDirectly(_) | Phase::Recover(_) if peer.role == Role::Holder => {
                 return Ok(CacheResponse::new(
                     Outcome::Bypass(Reason::NotCached),
@@ -53,7 +53,7 @@ pub(super) async fn run(
             }
             Phase::Lookup(wait) => look_up(cache, request, peer, wait).await,
             Phase::Check(candidate) => check(cache, request, peer, candidate).await,
-            // The peer continues a download, so no other version is of use.
+            // Request only the version that the peer has named, because it is continuing a download and cannot use another.
             Phase::Fetch(fetch)
                 if fetch.by_name == ByName::Any && matches!(peer.by_name, ByName::Version(_)) =>
             {
@@ -68,7 +68,7 @@ pub(super) async fn run(
                 return Ok(answer);
             }
             Phase::Serve(response) => serve(cache, request, peer, response).await,
-            // The asking peer can reach the origin, and decides itself whether to repeat the request there. So pass the response on as it is.
+            // Pass the response on unchanged. The peer can reach the origin, and decides itself whether to repeat the request there.
             Phase::Pass(fetched, reason)
                 if peer.can_fetch_directly && !slices::is_incomplete(request, &fetched) =>
             {
@@ -95,7 +95,7 @@ async fn look_up(
         ByName::Version(version) => entry_of_version(cache, request, version).await,
         ByName::Any | ByName::Never => lookup::lookup(cache, request).await,
     };
-    // A cached 404 or redirect has no bytes to share, so the peer can revalidate it as well as this node.
+    // Send the peer to the origin for a cached 404 or redirect that needs revalidation, because this node has no bytes to save it.
     if let (Some(Wait { miss, turn: Turn::Released }), Some(CacheEntry { cached, .. })) = (&wait, &entry)
         && peer.can_fetch_directly
         && request.origin.is_own()
@@ -130,7 +130,7 @@ async fn check(
     let cached = &candidate.entry.cached;
     let record = &cached.selection.record;
     let takes_any_version = peer.by_name == ByName::Any;
-    // If it served by name, this node would fetch the gaps of a version that nobody has confirmed.
+    // Do not offer an incomplete entry by name, because this node would fetch the gaps of a version that nobody has confirmed.
     let has_gaps_to_fetch = peer.role != Role::Holder && cached.coverage != Coverage::Complete;
     let is_useless =
         takes_any_version && (has_gaps_to_fetch || cache.records.is_superseded(&request.http, record).await);
@@ -159,14 +159,14 @@ async fn serve(
     let mut partial_object = None;
     match &mut response.source {
         Source::Client => return respond::serve(cache, request, response).await,
-        // A further node would take the other peer's `hit` for a response that the origin has not confirmed.
+        // The origin has confirmed this body, so drop the upstream peer's `Cache-Status`. The next node would read its `hit` as unconfirmed.
         Source::Arriving(body) if proof.is_none() => body.cache_status.clear(),
         Source::Cache(ranges) if peer.role == Role::Holder && ranges.coverage == Coverage::Start => {
             partial_object = Some(ranges.verified.as_ref().unwrap_or(&record.object).clone());
         }
         Source::Arriving(_) | Source::Cache(_) => {}
     }
-    // With a length, the peer might take an index for an object whose ranges can be fetched.
+    // Omit the length of an index (a body without a strong validator), so that the peer does not try to fetch it in ranges.
     if record.body.validator == Validator::Weak && !range.is_empty() {
         response.headers.remove(header::CONTENT_LENGTH);
     }

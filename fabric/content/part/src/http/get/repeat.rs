@@ -12,7 +12,7 @@ use fabric_web::rate_limit::retry_after;
 use crate::http::message::error::UpstreamError;
 use crate::http::request::ClientRequest;
 
-/// Maximum time for the repetitions. With the usual backoff there are four, within 1.5 seconds.
+/// Maximum total time for retries. The default backoff allows four of them, within 1.5 seconds.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Calls `attempt` until the origin answers, or counts as down. Returns the last result.
@@ -35,7 +35,7 @@ where
         let remedy = match result.as_ref().map(error_response) {
             Ok(None) => return Ok(result),
             _ if state.outage.covers(key) => Remedy::GiveUp,
-            // The client has waited long enough, and the request goes on in the background.
+            // Do not retry after a timeout. The client has waited long enough, and the request continues in the background.
             Err(UpstreamError::Timeout(_)) => Remedy::GiveUp,
             Err(_) => Remedy::Retry(None),
             Ok(Some(response)) => {

@@ -31,7 +31,7 @@ use crate::reply::from_copy;
 const MAX_RELAYED: usize = 128 << 10;
 /// Maximum time to buffer an uncacheable body from a peer, before it is requested from the origin instead.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum wait for the origin while a peer's response is open. Some servers answer one request at a time.
+/// Maximum wait for the origin while a peer's response is still open. A server that handles one request at a time would not answer.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A response from the cache, still without its body.
@@ -44,9 +44,9 @@ pub(super) struct Serve {
 
 /// The source of a response's body.
 pub(super) enum Source {
-    /// The client's own cache has this version, so it gets a 304.
+    /// The client's own cache has this version, so the client gets a 304.
     Client,
-    /// The store has them. The read engine fetches any gaps.
+    /// The body is read from the store. The read engine fetches any gaps.
     Cache(CachedRanges),
     Arriving(Box<ArrivingBody>),
 }
@@ -84,7 +84,7 @@ impl ArrivingBody {
 pub(super) async fn serve(cache: &Arc<Cache>, request: &Arc<ClientRequest>, serve: Serve) -> Phase {
     let Serve { permission, mut headers, source, outcome } = serve;
     let selection = permission.selection();
-    // The record may be older than a rule of `drop_headers`.
+    // Apply `drop_headers` again, because the record may have been stored before a rule was added.
     request.http.rules.drop_fields(&mut headers);
     let read = match source {
         Source::Client => {
@@ -148,15 +148,15 @@ pub(super) async fn pass(
     Ok(delivery::bypass(request, fetched, reason))
 }
 
-/// Makes an uncacheable response independent of its peer, because nothing could resume it. A short body is read at once, and a
-/// long one is requested from the origin. The peer's response stays if that fails, as it does for a URL that works only once.
+/// Detaches an uncacheable response from its peer, because it could not be resumed if the peer failed. A short body is buffered, and a
+/// long one is requested from the origin. If that request fails, as it does for a single-use URL, the peer's response is returned.
 async fn leave_peer(cache: &Cache, request: &ClientRequest, mut relayed: Fetched) -> Fetched {
     let status = relayed.response.status();
     if !status.is_success() || buffer(&mut relayed.response, MAX_RELAYED, RELAY_TIMEOUT).await.is_some() {
         return relayed;
     }
     let repeat = || async {
-        // The peer may have given up its response while this node was frozen, so a freeze must not end the wait.
+        // Use a timeout that ignores freezes of this node. After a freeze, the peer may have closed its response, so it is no safe fallback.
         let direct = running_time::timeout(DIRECT_TIMEOUT, cache.upstream.relay(request, Body::empty()));
         let remedy = match direct.await {
             Some(Ok(direct)) if direct.response.status() == status => return Ok(direct),

@@ -19,7 +19,7 @@ use crate::http::message::fetched::Fetched;
 use crate::http::message::response::discard;
 use crate::http::request::ClientRequest;
 
-/// Maximum wait for the permit from a concurrent revalidation, which the same client has caused with another range of the URL.
+/// Maximum wait for the permit from a concurrent revalidation of the same client, for another range of the same URL.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An entry for which a request has no permission yet.
@@ -70,7 +70,7 @@ impl Candidate {
         let (source, outcome) = match self.arriving {
             Some((body, _)) if matches!(outcome, Outcome::Stale(_)) => (Source::Arriving(body), outcome),
             Some((body, reason)) => (Source::Arriving(body), Outcome::Miss(reason)),
-            // The client's conditions apply to the cached validators, which it would get.
+            // Evaluate the client's conditional headers against the cached validators, because those are the ones that the response carries.
             None if permission.selection().record.is_known_to(&request.http.headers) => {
                 (Source::Client, outcome)
             }
@@ -93,7 +93,7 @@ pub(super) enum Revalidation {
     Confirmed(Permission, HeaderMap),
     /// The origin's response also answers the client's own request, and is forwarded to the client.
     Forward(Fetched),
-    /// The entry is not for this client any more, and the response is of no use to it.
+    /// The entry is no longer valid for this client, and the origin's response cannot be forwarded to it.
     Outdated(Fetched),
     /// The origin is failing, or limits its rate.
     Unavailable(Fetched),
@@ -120,7 +120,7 @@ pub(super) async fn revalidate(
 ) -> Phase {
     let http = &request.http;
     let cached = &candidate.entry.cached;
-    // The first of a client's concurrent ranges revalidates. The others then use its permit, if it has got one.
+    // Take a lock, so that only the first of a client's concurrent range requests revalidates. The others use its permit, if it gets one.
     let mut _turn = None;
     if cached.coverage == Coverage::Complete
         && request.origin.permits.would_share(http, request.reader(), cached)
@@ -181,8 +181,8 @@ async fn conclude(
                 Ok(new) if new.body != record.body => {
                     Phase::Lock(Miss::Replaced { old: record.object.clone(), new: new.body })
                 }
-                // A refusal or a login page. A peer may not have seen it, and would still serve the body.
-                // The statuses 304 and 416 only answer the probe's own condition or range.
+                // After a refusal or a login page, bypass the peers, because they may not have seen it and would still serve the body.
+                // Exclude 304 and 416, which are no refusals: they answer the probe's own condition or range.
                 Err(_) if !matches!(status.as_u16(), 304 | 416) && request.origin.is_own() => {
                     Phase::FetchDirectly(Reason::Changed)
                 }
@@ -197,7 +197,7 @@ async fn conclude(
     if let Some(permission) = cache.access.check_outage(request, cached).await {
         return Phase::Serve(candidate.serve_by_proof(request, permission, Outcome::Stale(reason)));
     }
-    // A peer may reach the origin, or may serve the request by its own rules.
+    // Treat the failure as a miss if a peer is involved, because the peer may reach the origin, or may serve the request by its own rules.
     if request.origin.is_own() && candidate.arriving.is_none() { failure } else { unconfirmed() }
 }
 

@@ -66,13 +66,13 @@ pub(super) async fn store(
             let from = fetched.from;
             let response = Index::follow(cache, request, *record, fetched, memory).await;
             let mut response = from_copy(delivery::pass(request, response, from), from);
-            // An index gets its record only at its end, so the other readers wait for its body.
+            // Hold the cache lock until the body ends, because an index gets its record only then, and the waiters need that record.
             if lock.is_some() && !response.headers().contains_key(header::CONTENT_LENGTH) {
                 response = response.map(|body| holding(body, lock));
             }
             return Phase::Done(Ok(CacheResponse::new(Outcome::Miss(miss), response)));
         }
-        // A `HEAD` for a file whose bytes are not cached gets no record, because peers would take this node for a holder.
+        // Store no record for a `HEAD` of a hub's file whose bytes are not cached, because peers would assume that this node has the body.
         Ok(Admission::Headers(record))
             if http.rules.is_hub
                 && record.body.length > 0
@@ -108,7 +108,7 @@ async fn store_bytes(
     let ranges = cache.locator.locate(request, selection, lookahead(selection)).await;
     let head = fetched.head();
     let (source, keep, outcome) = if ranges.coverage == Coverage::Complete {
-        // Another reader or another URL has brought these bytes.
+        // Drop the response and serve from the cache, because another reader or another URL has already supplied these bytes.
         discard(fetched.response).await;
         (Source::Cache(ranges), None, Outcome::Revalidated)
     } else {
