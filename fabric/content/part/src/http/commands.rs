@@ -30,7 +30,7 @@ pub(crate) struct CachedEntry {
     pub(crate) name: String,
     /// Bytes at the origin.
     pub(crate) size: u64,
-    /// Bytes at this node.
+    /// Bytes cached at this node.
     pub(crate) cached: u64,
     /// Seconds since 1970 until which all of it is pinned.
     pub(crate) pinned_until: Option<u64>,
@@ -55,13 +55,13 @@ impl Web {
         ];
         let mut records: Vec<_> = keys.iter().flatten().filter_map(|key| record::prefix(key).ok()).collect();
         if Resource::of(&request.http).is_some_and(|resource| resource.kind != Kind::File) {
-            // A listing has a body for each user, and changes with the count of downloads.
+            // Use the whole key as the prefix for a listing, because it has a body for each user, and changes with the download count.
             records = vec![request.http.key.clone()];
         }
         Some((self.source(request, record).await.object.clone(), records))
     }
 
-    /// Whether a request has no record, or one without a strong validator. The record of such a body is stored only after its last byte.
+    /// Whether a request counts as an index: its record lacks a strong validator, or is missing because it is stored only after the last byte.
     pub(crate) async fn is_index(&self, request: &ClientRequest) -> bool {
         self.cache
             .records
@@ -70,7 +70,7 @@ impl Web {
             .is_none_or(|record| record.body.validator == Validator::Weak)
     }
 
-    /// Returns the record whose object has the bytes of `record`. Another URL may have brought the same digest.
+    /// Returns the record whose object holds the body: that of another URL if it has cached the same digest, or else `record`.
     async fn source(&self, request: &ClientRequest, record: Arc<Record>) -> Arc<Record> {
         match self
             .cache
@@ -172,7 +172,7 @@ impl Web {
             prefixes.extend(request.origin.digest_name(digest));
         }
         let removed = store.remove_all_below(&prefixes).await;
-        // The records of digests belong to no URL, so the end of the purge does not drop them.
+        // Drop the records from memory explicitly, because those of digests belong to no URL, so the end of the purge does not drop them.
         prefixes.iter().for_each(|key| cache.records.forget(key));
         removed
     }
@@ -201,7 +201,7 @@ async fn keys_below(store: &dyn Store, request: &ClientRequest) -> Option<BTreeS
         for own in own() {
             let origin = own.prefix(ORIGIN);
             keys.extend(names_in_folder(store, origin, &folder).await?.iter().map(key));
-            // The key of a very long path has only the path's digest. Any such path may be in this folder, so all of them are included.
+            // Include all paths that are keyed by their digest, as very long ones are, because any of them may be in this folder.
             for path in digest_paths(store, origin).await? {
                 keys.extend(store.names_below(path.as_name()).await?.iter().map(key));
             }
@@ -225,7 +225,7 @@ async fn names_in_folder(store: &dyn Store, origin: NameRef<'_>, folder: &str) -
     Some(names)
 }
 
-/// Returns the prefixes of the paths that are digests: they are long enough, and do not begin with a slash.
+/// Returns the key prefixes of the very long paths, which are keyed by their digest. Unlike plain paths, they do not begin with a slash.
 async fn digest_paths(store: &dyn Store, origin: NameRef<'_>) -> Option<Vec<Name>> {
     let mut low = [0; Digest::LEN];
     let mut paths = store.children(origin, &low, Some(b"/")).await?;

@@ -12,7 +12,7 @@ pub(super) trait Members: Directory {
     fn living(&self, nodes: &[NodeId]) -> Vec<NodeId>;
     /// Returns the names below `prefix` that nodes have published for their origins, each with its node.
     fn origins(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)>;
-    /// Whether the directory has yet to list the origins.
+    /// Whether this node is still waiting for the directory's list of origins, so that [`Self::origins`] may be incomplete.
     fn awaits_origins(&self) -> bool;
 }
 

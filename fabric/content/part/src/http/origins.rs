@@ -76,12 +76,12 @@ pub(super) struct State {
     stale: Arc<Recent>,
     /// The note for `smartswitch status` that the origin limits the node's rate.
     rate_limit: Arc<Recent>,
-    /// Tells a prefetch why a download has broken off, or why a response is stale.
+    /// The origin's last rate limit. A prefetch reads it to learn why a download has broken off, or why a response is stale.
     pub(super) last_rate_limit: Arc<LastRateLimit>,
     pub(super) limiter: Arc<Limiter>,
     /// Whether the disk has objects that release 0.1.0 has stored for this origin.
     pub(super) has_earlier_objects: OnceCell<bool>,
-    /// The last note that this process has written for another node's origin.
+    /// The last note that this process has written to disk for another node's origin. An equal one is not written at the next lookup.
     last_note: Mutex<Option<OriginNote>>,
 }
 
@@ -89,7 +89,7 @@ pub(super) struct State {
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(super) origin: Arc<HttpOrigin>,
-    /// The path in front of the origin's paths at this node.
+    /// The path prefix under which this node serves the origin, such as `/NAME`.
     pub(super) front: String,
     /// The path below the origin. Empty, or begins with a slash.
     pub(crate) path: String,
@@ -117,13 +117,13 @@ impl HttpOrigin {
         ));
     }
 
-    /// Whether the client of a proxy means this origin's server by `host`.
+    /// Whether `host`, in a request that uses the node as a proxy, names this origin's server.
     fn has_host(&self, host: &str) -> bool {
         let Some(Server { place, .. }) = &self.server else { return false };
         place.has_host(host) || self.rules.host_of_client && place.bucket(host).is_some()
     }
 
-    /// Like [`Self::has_host`], with one of the `node_names` in place of the host in `url`. Another port may belong to another service.
+    /// Like [`Self::has_host`], for one of the `node_names`. The port must be that in `url`, because another may belong to another service.
     fn has_alias(&self, host: &str) -> bool {
         self.server.as_ref().is_some_and(|server| server.place.has_port_of(host))
             && (self.rules.is_node_name(host) || self.bucket(host).is_some())
@@ -233,7 +233,7 @@ impl HttpOrigins {
         }
     }
 
-    /// Replaces the origins of this node. Requests under way keep theirs.
+    /// Replaces the origins of this node. Requests in flight keep the old configuration.
     pub(crate) fn set<'a>(&self, origins: impl Iterator<Item = (&'a String, &'a WebOrigin)>) {
         let origins = origins
             .map(|(name, config)| {
@@ -285,7 +285,7 @@ impl HttpOrigins {
         Arc::clone(self.states.lock().entry(name.to_owned()).or_insert_with(new))
     }
 
-    /// Whether the node has or has served more than one HTTP origin.
+    /// Whether the node has had more than one HTTP origin since its start, or has `registries` patterns, which can create any number.
     pub(super) fn are_several(&self) -> bool {
         let has_patterns = !self.patterns.read().is_empty();
         has_patterns || self.states.lock().len() > 1

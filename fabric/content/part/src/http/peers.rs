@@ -75,7 +75,7 @@ async fn serve_over_tcp(sender: ChunkSender, web: Arc<Web>, header: RequestHeade
 }
 
 pub(super) async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) -> PeerResponse {
-    // The status is 421, because after a 502 the asking node would serve stale content of an origin that is gone.
+    // Refuse with 421 rather than 502, because after a 502 the peer would serve stale content of an origin that is gone.
     let unknown = || {
         (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
             .into_response()
@@ -84,7 +84,7 @@ pub(super) async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) ->
     answer(&web, header, body).await.unwrap_or_else(unknown)
 }
 
-/// Returns the header of a response, and then its body.
+/// Returns a response as the chunks of a stream: first the encoded header, then the body, limited to the bandwidth for peers.
 pub(super) fn chunks(
     web: Arc<Web>,
     PeerResponse { response, facts }: PeerResponse,
@@ -102,7 +102,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
         if role != Role::Client {
             return None;
         }
-        // This node may have missed a purge, but the peer has no other path to the origin. So relay the request past the cache.
+        // Relay past the cache instead of refusing: this node may have missed a purge, but the peer has no other path to the origin.
         role = Role::Relay;
     }
     let origin = web.origins.named(&header.origin)?;
@@ -111,11 +111,11 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
         return None;
     }
-    // The peer demands client certificates for this origin and this node does not, so it would give the body to anybody.
+    // Refuse if only the peer demands client certificates for this origin, because this node would serve the cached body to anybody.
     if header.demands_certificate && origin.client_ca.is_none() {
         return None;
     }
-    // The peer does not check client certificates. After a 421 it tries another source, or else passes the text on to its client.
+    // Refuse a peer that does not check client certificates. After the 421 it tries another source, or passes the text to its client.
     if origin.client_ca.is_some() && !header.demands_certificate {
         return Some((StatusCode::MISDIRECTED_REQUEST, origin.certificate_refusal()).into_response().into());
     }
@@ -143,7 +143,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     let method = header.method.parse().ok()?;
     let mut request = ClientRequest::new(method, target, fields::decode(header.fields)?, peer, caller)?;
     request.wants_original = header.wants_original;
-    // A request for a specific version is never a client's first one: it continues a response, or follows a revalidation.
+    // Allow hedging for a specific version too. Such a request is never a client's first: it continues a response, or follows a revalidation.
     request.retry_policy.is_answered_elsewhere = header.may_hedge || matches!(by_name, ByName::Version(_));
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);

@@ -36,7 +36,7 @@ use crate::tables::{Fill, NameTable, name_table};
 /// The memory for decoded records, and their usual number. A record with ten short headers takes about 3 KB.
 const KNOWN_BYTES: u64 = 152 << 20;
 const USUAL_KNOWN: usize = 50_000;
-/// The memory for each of the two tables of hints about URLs.
+/// The memory for each of the two tables of hints about URLs: `unshared` and `expected`.
 const HINT_BYTES: u64 = 12 << 20;
 /// The memory for the URLs of recent writes: about 20,000.
 const WRITTEN_BYTES: u64 = 8 << 20;
@@ -59,17 +59,17 @@ type Known = Arc<Tracked<Decoded>>;
 /// The decoded records of one key.
 struct Decoded {
     variants: Variants,
-    /// Where new records of the key are stored.
+    /// Whether new records of the key are stored on disk or only in memory.
     keep: Keep,
     /// The store's [epoch](Store::epoch) in which the stored records were last refreshed. It is `u64::MAX` before their first use.
     refreshed: AtomicU64,
-    /// Whether the disk has neither records nor bytes below the key.
+    /// Whether the load found neither records nor bytes below the key on disk.
     is_new: bool,
-    /// Whether the listing of the key has shown the whole body of its only record. The first request that relies on it resets it.
+    /// Whether the load found the whole body of the key's only record on disk. [`Records::take_listed_body`] resets it.
     has_listed_body: AtomicBool,
     decoded_at: Instant,
-    /// The [changes](fabric_store::DriveState::changes) of the drives at the lookup, if that may have missed a drive. The next change
-    /// makes it due again.
+    /// Set if the load may have missed a drive: the drives' [change count](fabric_store::DriveState::changes) at that time. The entry is
+    /// reloaded once that count differs.
     partial_in: Option<u64>,
     /// An [epoch](Purges::epoch) up to which no purge has outdated this entry.
     purge_epoch: AtomicU64,
@@ -117,7 +117,7 @@ pub(super) struct Records {
     writing: Mutex<u64>,
     /// URLs whose last body could not be shared between readers, and whether that request was anonymous.
     unshared: NameTable<bool>,
-    /// The digest that the last `HEAD` told for a URL.
+    /// The digest in the last `HEAD` response for each URL.
     expected: NameTable<Sha256>,
     /// The time of the last write to a URL through this node.
     written: NameTable<Instant>,
@@ -127,7 +127,7 @@ pub(super) struct Records {
     missed: RwLock<Missed>,
     /// Whether `missed` has entries. Lookups read this flag to avoid its lock.
     has_missed: AtomicBool,
-    /// The [changes](fabric_store::DriveState::changes) of the drives at the last repair that found nothing left to do.
+    /// The drives' [change count](fabric_store::DriveState::changes) at the last repair that found nothing to do. It avoids repeated scans.
     repaired: AtomicU64,
 }
 
@@ -208,7 +208,7 @@ impl Records {
         }
     }
 
-    /// Notes whether an anonymous client can get a record's body. `began` is the time at which the request arrived.
+    /// Records whether an anonymous client can get a record's body. `began` is the time at which the request arrived.
     pub(super) async fn set_access(
         &self,
         request: &Request,
@@ -249,8 +249,8 @@ impl Records {
         self.all(&key.to_name()).await.any(|record| record.is_public && record.object == *object)
     }
 
-    /// Whether the node knows that a record is outdated. Either a `HEAD` has told another digest, under which its client would store
-    /// the bytes, or the manifest of a tag was deleted by its digest.
+    /// Whether a record is known to be outdated. Either a `HEAD` has returned another digest, under which its client would store the old
+    /// bytes, or the manifest of a tag was deleted by its digest.
     pub(super) async fn is_superseded(&self, request: &Request, record: &Record) -> bool {
         let Some(digest) = record.body.digest() else { return false };
         if self.expected(request).is_some_and(|expected| expected != digest) {
@@ -385,10 +385,10 @@ impl Records {
         let new = if began.is_some() || self.may_rewrite(key, &known.value) { new } else { None };
         let mut variants = known.value.variants.to_vec();
         let former = known.value.keep;
-        // A record on disk stays there, because this node may have bytes for it.
+        // Ignore the requested `keep` if the key has records on disk, because this node may have bytes for them.
         let may_move = variants.is_empty() || former == Keep::Memory;
         let keep = if may_move { keep.unwrap_or(former) } else { former };
-        // The new record may be a known one. It is written again only if it has left the store's memory, and so perhaps the disk.
+        // Do not rewrite a known record, unless its `keep` changes or it has left the store's memory, and so perhaps the disk.
         let is_kept = |(name, known): &(Name, Arc<Record>)| {
             new.is_some_and(|new| Arc::ptr_eq(new, known))
                 && keep == former
@@ -420,7 +420,7 @@ impl Records {
         Some((name, Arc::clone(record)))
     }
 
-    /// Raises the `last` version of a record's name, and returns it.
+    /// Advances `last` to the version for a new record's name, and returns it. It follows the clock, so that versions grow across restarts.
     fn next_version(&self, last: &mut u64) -> u64 {
         *last = (*last + 1).max(unix_time(self.clock.now()).as_nanos() as u64);
         *last
@@ -464,7 +464,7 @@ impl Records {
         self.unshared.get(&request.key) != Some(request.is_anonymous())
     }
 
-    /// Notes the digest in the response to a `HEAD`. The `GET` after it then looks for a body that another URL has brought.
+    /// Remembers the digest in a `HEAD` response, so that the following `GET` can find a body that is cached under another URL.
     pub(super) fn expect(&self, key: &Name, digest: Option<Sha256>) {
         if let Some(digest) = digest {
             self.expected.insert(key.clone(), digest);
@@ -477,7 +477,7 @@ impl Records {
     }
 }
 
-/// Returns a stored record after the invalidation that its drive may have `missed`.
+/// Returns a stored record, with its access withdrawn if the invalidation that its drive has `missed` covers it.
 fn invalidated((name, record): &(Name, Arc<Record>), missed: Option<Invalidation>) -> Arc<Record> {
     let record = Arc::clone(record);
     if missed.is_some_and(|missed| missed.covers(name, &record)) {

@@ -1,6 +1,6 @@
 //! Decides whether the requests for one client are retried and hedged.
 //!
-//! The first request to the origin is not, because the client would meet the same fault without the cache. Further requests are.
+//! The first request to the origin is neither, because the client would meet the same fault without the cache. Later requests are both.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -62,7 +62,7 @@ impl RetryPolicy {
 /// Returns whether a further try may give a better response, and when.
 pub(super) fn remedy_of_status(response: &Response, clock: WallClock) -> Remedy {
     match (response.status(), retry_after(response.headers(), clock.now())) {
-        // A 429 without `Retry-After` may last for hours. Docker Hub then still answers a `HEAD`, but no `GET`.
+        // Do not retry a 429 without `Retry-After`, because the limit may last for hours. Docker Hub then answers a `HEAD`, but no `GET`.
         (StatusCode::TOO_MANY_REQUESTS, None) => Remedy::GiveUp,
         (status, pause) if decision::is_unavailable(status) => Remedy::Retry(pause),
         _ => Remedy::GiveUp,

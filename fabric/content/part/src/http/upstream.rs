@@ -85,8 +85,8 @@ impl Forwarder {
         outgoing.role = match attempt.peer {
             Some((_, PeerRole::Holder)) => Role::Holder,
             Some((_, PeerRole::Parent | PeerRole::Pooled { .. })) => Role::Parent,
-            // The arbiter does not know that this request may pass a gateway, and may have made that gateway a child of this node.
-            // Its cache would then wait for this very request.
+            // Bypass the cache of any gateway on the path to the origin. The arbiter does not know of that path, and may have made the
+            // gateway a child of this node. Its cache would then wait for this very request.
             None if self.sources(outgoing.request).is_tree() => Role::Relay,
             Some((_, PeerRole::Gateway)) | None => Role::Client,
         };
@@ -116,7 +116,7 @@ impl Forwarder {
         Box::pin(Sources::ask_holders(self.content.routes()?, holders, send)).await
     }
 
-    /// Asks for the record of a `HEAD` by name: the owner of the file's start if the origin is pooled, or else the `holders`.
+    /// Asks peers by name for the record that answers a `HEAD`: the owner of the first byte if the origin is pooled, or else the `holders`.
     pub(super) async fn ask_for_record(
         &self,
         request: &ClientRequest,
@@ -147,7 +147,7 @@ impl Forwarder {
         method: Method,
         headers: HeaderMap,
     ) -> Result<Response, UpstreamError> {
-        // Most revalidations are a client's first request, and need no copy of their headers for a hedge.
+        // Take a fast path if no hedge is allowed, to avoid copying the headers. Most revalidations are a client's first request.
         if let Some(server) = &request.origin.server
             && !request.retry_policy.may_hedge()
         {
@@ -178,7 +178,7 @@ impl Forwarder {
         Hedge::default().race(budget, send(), || (!request.retry_policy.is_paused()).then(second)).await
     }
 
-    /// Makes this node the fetcher of a URL and of its body's digest, because other nodes may know only one of them.
+    /// Claims the download under both the URL key and the digest key, because other nodes may know only one of them.
     pub(super) async fn claim_both(&self, request: &ClientRequest, digest: Sha256) {
         for name in request.origin.digest_name(Some(digest)).into_iter().chain([request.http.key.clone()]) {
             let demand = Demand { names: vec![name], ..Demand::default() };
@@ -283,7 +283,7 @@ impl Forwarder {
     ) -> Result<PeerResponse, UpstreamError> {
         let policy = &outgoing.request.retry_policy;
         let may_hedge = policy.may_hedge();
-        // Assume that the origin answers the peer. If the peer dies or this request is cancelled, this node cannot know otherwise.
+        // Count the origin as having answered until the peer says otherwise, because no report comes if the peer dies or this is cancelled.
         policy.note_answer();
         let answer = outgoing.send(&*self.tunnel, self.purges.required(), node, may_hedge, body).await?;
         if !answer.facts.is_answered {
@@ -292,15 +292,15 @@ impl Forwarder {
         Ok(answer)
     }
 
-    /// Whether a peer's response settles a request. Otherwise another source is asked.
+    /// Whether a peer's response is accepted as final. Otherwise another source is asked.
     fn is_usable(
         &self,
         outgoing: &OutgoingRequest<'_>,
         PeerResponse { response, facts }: &PeerResponse,
     ) -> bool {
-        // A gateway's report of an outage is final, because this node has no other path to the origin.
+        // Accept a gateway's report of an outage as final, because this node has no other path to the origin.
         let is_gateway = outgoing.role == Role::Client;
-        // S3 throttles with 503. A reader that went past the owner would add a request, and store a second copy.
+        // Accept the owner's 503 as final: S3 throttles with 503, so asking another source would add load on S3 and cache a second copy.
         let is_throttled = outgoing.owner.is_some() && response.status() == StatusCode::SERVICE_UNAVAILABLE;
         let lacks =
             matches!(response.status().as_u16(), 502..=504 | 520..=530) && !is_gateway && !is_throttled
@@ -309,7 +309,7 @@ impl Forwarder {
             && outcome::is_unconfirmed(response.headers())
             && !facts.is_by_name()
             && self.knows_better(outgoing.request, response.headers(), facts.freshness);
-        // A page must not be rewritten twice. A page that a peer rewrites while it sends has no length.
+        // Reject a page whose links the peer may have rewritten, so that they are not rewritten twice. Such a page has no `Content-Length`.
         let http = &outgoing.request.http;
         let may_be_rewritten = facts.may_be_rewritten
             && response.status() == StatusCode::OK
@@ -375,7 +375,7 @@ impl Forwarder {
     }
 }
 
-/// Sends a request to the origin's server, and notes that it has responded.
+/// Sends a request to the origin's server, and records the response in the origin's health and the client's retry policy.
 async fn exchange(
     server: &Server,
     request: &ClientRequest,

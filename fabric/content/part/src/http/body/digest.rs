@@ -93,14 +93,14 @@ impl Verifier for BodyVerifier {
 struct DigestCheck {
     /// Locked while a chunk is hashed.
     check: Arc<Mutex<Option<Check>>>,
-    /// The index of the first chunk whose hashing has not begun.
+    /// Index of the first chunk whose hashing has not begun. Atomic, so that calls for other chunks can return without taking the lock.
     next: AtomicU64,
 }
 
 /// The result of a digest check. It holds the check's lock, so other readers wait until the caller has acted on it.
 struct Verdict {
     is_wrong: bool,
-    /// Whether this call has completed the check.
+    /// Whether this call has completed the check. Only that caller updates the cache, so that it happens once.
     is_new: bool,
     _lock: OwnedMutexGuard<Option<Check>>,
 }

@@ -1,4 +1,4 @@
-//! Passes the selected bytes of a response to the read engine, and makes a body of them. Each way to a body takes a [`Permission`].
+//! Reads the selected bytes through the read engine into a response body. Each function that hands out a body takes a [`Permission`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -51,7 +51,7 @@ impl BodyReader {
             stripe: slices::stripe(request, selection),
             intent: match selection.is_range {
                 false => Intent::Whole,
-                // Only the download of a whole object requests stripes.
+                // Never treat a request for a stripe as a seek, because only the download of a whole object requests stripes.
                 true if selection.may_be_seek() && request.caller.stripe().is_none() => Intent::Seek,
                 true => Intent::Range,
             },
@@ -78,7 +78,7 @@ impl BodyReader {
         if let Some(bytes) = needs_no_check.and_then(|object| cache.content.lend(object, range)) {
             return Ok((FetchedFrom::Memory, delivery::deliver(request, FetchedFrom::Memory, bytes).into()));
         }
-        // The gaps of a body without a strong validator cannot be filled.
+        // Do not fetch gaps without a strong validator, because the new bytes could belong to another version.
         let may_fetch = !request.caller.is_only_if_cached() && record.body.validator != Validator::Weak;
         let mut reader = Self::new(cache, request, selection, verified.clone(), may_fetch);
         reader.secure(ranges.may_have_gaps()).await?;
@@ -122,8 +122,8 @@ impl BodyReader {
         Box::pin(self.engine.secure()).await
     }
 
-    /// Returns the body, which begins with the bytes that were read `first`. An error cuts the connection, so that nobody takes a part
-    /// for the whole.
+    /// Returns the body, which begins with the bytes that were read `first`. An error aborts the connection, so that the client cannot
+    /// mistake a truncated body for a complete one.
     fn body(self, first: Option<Bytes>) -> Body {
         self.source.is_authorized.store(true, Ordering::Relaxed);
         let rest = stream::try_unfold(self, async |mut reader| {

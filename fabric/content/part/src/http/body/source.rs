@@ -24,14 +24,14 @@ use crate::http::request::ClientRequest;
 use crate::http::slices;
 use crate::http::upstream::tunnel::OutgoingRequest;
 
-/// The bytes that a client reads, with the request by which the missing ones are fetched.
+/// The read engine's [`Upstream`] for one client: the selected bytes, and the request with which the missing ones are fetched.
 pub(super) struct RangeFetcher {
     pub(super) cache: Arc<Cache>,
     pub(super) request: Arc<ClientRequest>,
     pub(super) selection: Selection,
-    /// Whether the client may get the bytes. Until then they may be outdated, and are not worth fetching without a reader.
+    /// Whether the client may get the bytes. Until then they may be outdated, so the download does not outlive its readers.
     pub(super) is_authorized: AtomicBool,
-    /// The sources of this version, once a miss has needed them.
+    /// The sources of this version of the body, set at the first miss.
     pub(super) sources: OnceLock<Sources>,
 }
 
@@ -88,7 +88,7 @@ impl Upstream for RangeFetcher {
 
 impl Parts for RangeFetcher {
     fn are_useful(&self) -> bool {
-        // The client of a range may leave at any byte. But a blob is of use only as a whole, even if it is requested as a range.
+        // Do not fetch a range in parallel parts, because its client may leave at any byte. Blobs are exempt: clients need all of a blob.
         let may_leave = self.selection.is_range && self.request.http.digest().is_none();
         !may_leave
             && !self.request.retry_policy.is_paused()
@@ -118,13 +118,13 @@ impl RangeFetcher {
         attempt: Attempt,
     ) -> Result<Run, AttemptError<ReadError>> {
         let http = &self.request.http;
-        // A parent may still be waiting for its own response, and collapses only equal requests. So no `Range` is added for a whole stripe.
+        // Add no `Range` for a whole stripe. A parent may still be waiting for its own response, and collapses only equal requests.
         let is_whole_stripe = fields::range(&http.headers).is_none()
             && attempt.stripe.is_some_and(|stripe| range == (stripe.next(0)..self.selection.range.end));
         let mut narrows = !http.fixes_range() && !is_whole_stripe;
         let mut fetched = self.send(&self.headers(&range, narrows), &attempt).await?;
         if narrows && matches!(fetched.response.status().as_u16(), 400 | 403 | 416 | 501) {
-            // An owner would send only the first slice of the client's own range.
+            // Fail over instead of sending the unchanged request to an owner, which would return only the first slice of the client's range.
             if attempt.owner().is_some() {
                 return Err(refusal(fetched.response.status(), Remedy::FailOver(Fault::Lacking)));
             }
@@ -143,7 +143,7 @@ impl RangeFetcher {
         Ok(run)
     }
 
-    /// Sends a request for more bytes of this version. A peer needs no new permission for them.
+    /// Sends a request for more bytes of this version. It names the version, so that a peer can serve them without revalidating.
     async fn send(&self, headers: &HeaderMap, attempt: &Attempt) -> Result<Fetched, AttemptError<ReadError>> {
         let by_name = ByName::Version(self.selection.record.body.version());
         let outgoing = OutgoingRequest {
@@ -159,7 +159,7 @@ impl RangeFetcher {
         })
     }
 
-    /// Returns the failure for a response that lacks the requested bytes.
+    /// Returns the error for a response that lacks the requested bytes, with its remedy: retry, try another source, or give up.
     async fn reject(&self, fetched: Fetched, attempt: &Attempt) -> AttemptError<ReadError> {
         let copy = fetched.head();
         drop(fetched);
@@ -167,13 +167,13 @@ impl RangeFetcher {
         if decision::is_unavailable(head.status) {
             let origin = &self.request.origin;
             let limit = RateLimit::of(head.status, head.headers, origin.clock.now());
-            // A node without the origin meets the limit only in a peer's response.
+            // Record the rate limit here too, because a node without the origin sees it only in a peer's response.
             if let Some(limit) = limit {
                 origin.state.last_rate_limit.note(limit);
             }
             return refusal(head.status, Remedy::Retry(limit.and_then(|limit| limit.pause)));
         }
-        // A peer may have another version than the origin.
+        // Try another source instead of concluding that the file has changed, because a peer may have another version than the origin.
         if head.status.is_success() && attempt.peer.is_some() {
             return refusal(head.status, Remedy::FailOver(Fault::Lacking));
         }
@@ -183,7 +183,7 @@ impl RangeFetcher {
             Ok(part) if part.body.may_be_replica_of(&record.body) => {
                 AttemptError { error: OriginError::Changed.into(), remedy: Remedy::OTHER_REPLICA }
             }
-            // The request has the client's `If-Match` or `If-None-Match`, so a replica with a different `ETag` may answer 412 or 304.
+            // Try another replica after 412 or 304: the client's `If-Match` or `If-None-Match` may have met one with a different `ETag`.
             _ if matches!(head.status, StatusCode::PRECONDITION_FAILED | StatusCode::NOT_MODIFIED) => {
                 refusal(head.status, Remedy::OTHER_REPLICA)
             }
@@ -200,7 +200,7 @@ impl RangeFetcher {
         headers
     }
 
-    /// Returns the bytes of this version that a response has.
+    /// Returns the byte range in a response, or `None` unless it has bytes of the selected version.
     fn bytes_in(&self, fetched: &Fetched) -> Option<Range<u64>> {
         let part = Part::of(fetched.response.status(), fetched.response.headers()).ok()?;
         (part.body == self.selection.record.body).then_some(part.range)
@@ -212,7 +212,7 @@ impl RangeFetcher {
         let has_ranges = response.status() == StatusCode::PARTIAL_CONTENT
             || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
         let mut attempt = attempt.unwrap_or_default();
-        // The request may have used the distribution tree of another version, so the attempt continues in the sources of this one.
+        // Move the attempt to the sources of this version, because the request may have used the distribution tree of another one.
         if self.request.sources.get().is_some() {
             attempt.continue_in(self.sources(rest.start));
         }

@@ -1,6 +1,6 @@
 //! The body of a response, as a transfer reads it into chunks.
 //!
-//! A peer's body over TCP is decrypted straight into the chunk. For all others who get the response it is an ordinary [`Body`].
+//! A peer's body over TCP is decrypted straight into the chunk, to save a copy. Other users of the response see an ordinary [`Body`].
 
 use std::sync::Arc;
 

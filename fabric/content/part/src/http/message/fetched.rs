@@ -17,7 +17,7 @@ pub(crate) struct PeerResponse {
     pub(crate) facts: PeerFacts,
 }
 
-/// The facts that a node tells its peer beside the headers. The default describes a plain HTTP response.
+/// The metadata that a node sends to its peer in addition to the HTTP headers. The default describes a plain HTTP response.
 #[derive(Clone, Default)]
 pub(crate) struct PeerFacts {
     /// Set if the body has only this stripe of the bytes that the headers describe.
@@ -45,7 +45,7 @@ pub(crate) enum ResponseKind {
     /// It is the response for the client.
     #[default]
     Http,
-    /// It has the body of the sender's record. Nobody has checked that the client may read that.
+    /// It has the body of the sender's record, sent without revalidation. The receiver must check that the client may read it.
     ByName(Arc<Record>),
     /// It only tells the receiver to go to the origin itself.
     FetchDirectly,
@@ -89,7 +89,7 @@ impl Fetched {
         Self { response, from: FetchedFrom::Node(node), facts, attempt: None }
     }
 
-    /// Returns the response as evidence. `requested` is a time before its request was sent.
+    /// Returns the status and headers as [`Evidence`] about the cached record. `requested` is a time before the request was sent.
     pub(crate) fn evidence(&self, requested: SystemTime) -> Evidence<'_> {
         Evidence {
             status: self.response.status(),

@@ -1,4 +1,4 @@
-//! Keeps the case of header names over HTTP/1.1. Azure's SDKs take the keys of metadata from them.
+//! Preserves the case of header names over HTTP/1.1, because Azure's SDKs take metadata keys from them.
 //!
 //! hyper has the spelling in an extension whose type is private. Records and peers need it as text, so it travels as the list in the
 //! header [`SPELLING`]. To convert between the two, hyper writes or parses a request in memory.
@@ -50,7 +50,7 @@ impl Spelling {
         HeaderValue::try_from(list).ok().filter(|list| (1..=MAX_LIST_BYTES).contains(&list.len()))
     }
 
-    /// Reads a list of names. A damaged list changes no name.
+    /// Parses a list from [`Self::into_list`]. Invalid names are ignored, and so is a list that is too long.
     pub(crate) async fn from_list(list: &[u8]) -> Self {
         static PARSED: LazyLock<Cache<Vec<u8>, Spelling>> = LazyLock::new(|| Cache::new(MAX_PARSED));
         if !(1..=MAX_LIST_BYTES).contains(&list.len()) {

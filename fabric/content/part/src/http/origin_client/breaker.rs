@@ -3,7 +3,7 @@
 //! It serves registries. containerd sends each request of a pull to its mirror first, and pulls directly only after a failure.
 //! Clients of other origins have no such fallback, and a quick failure would only use up their retries.
 //!
-//! After a timeout, connections are still attempted, but requests hardly wait for them. So a host that returns is used at once.
+//! After a timeout, connections are still attempted, but requests wait only briefly for them. So a host that recovers is used at once.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::recent::Recent;
 
-/// An attempt that fails after at least this long counts as a timeout, even if DNS has failed. A refusal comes sooner, and needs no breaker.
+/// Minimum duration of a failed attempt that counts as a timeout, whatever its error. A refusal comes sooner, and needs no breaker.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a host counts as *silent* after a connection attempt has timed out.
 const SILENCE_TTL: Duration = Duration::from_secs(60);

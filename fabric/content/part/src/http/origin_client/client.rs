@@ -23,7 +23,7 @@ use crate::trace;
 /// How long an upload or a transfer may stand still.
 pub(crate) const STALL: Duration = fabric_content::read::STALL;
 
-/// Marks a response whose body ends with its connection. Nobody can tell whether such a body is whole.
+/// Marks a response whose body is delimited by the end of its connection, so that truncation cannot be detected.
 #[derive(Clone, Copy)]
 pub(crate) struct EndsWithConnection;
 
@@ -33,7 +33,7 @@ pub(crate) struct Outgoing {
     pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,
     pub(crate) spelling: Spelling,
-    /// Whether the URL is that of a page or a manifest, and not of a file.
+    /// Whether the URL is that of a page or a manifest, not of a file. Such responses are short, so they may share an HTTP/2 connection.
     pub(crate) is_metadata: bool,
 }
 
@@ -43,7 +43,7 @@ impl Outgoing {
     }
 }
 
-/// The node's network toward all origins.
+/// Creates the transports to origins. The simulation has its own implementation.
 pub(crate) trait Dialer: Send + Sync {
     /// Returns the transport for one origin. Its bodies pass `limiter`, and its buffers count against `budget`.
     fn transport(&self, origin: &WebOrigin, limiter: Arc<Limiter>, budget: Budget) -> Box<dyn Transport>;
@@ -92,7 +92,7 @@ impl Client {
         let limit = RateLimit::of(response.status(), response.headers(), self.clock.now());
         let pause = limit.and_then(|limit| limit.pause);
         self.budget.note_overload(pause);
-        // `limit` is `None` for a 503 that asks for no pause, because that is an ordinary outage.
+        // Report only a rate limit. `limit` is `None` for a 503 that asks for no pause, which is an ordinary outage.
         if let Some(limit) = limit {
             self.last_rate_limit.note(limit);
             let problem = format!(

@@ -41,7 +41,7 @@ const IDLE: Duration = Duration::from_secs(60);
 const MAX_STREAMS: u32 = 16;
 /// Bytes that one HTTP/2 stream may have in flight. The connection has capacity for all streams, so that slow readers stop no others.
 const WINDOW: u32 = 8 << 20;
-/// Minimum free memory in the budget for using large buffers. Requests to an origin that hangs would otherwise slow down all readers.
+/// Minimum free memory in the budget for using large buffers, so that requests to an origin that hangs cannot starve the node's readers.
 const MIN_AVAILABLE: u64 = 64 << 20;
 /// The memory of an HTTP/1.1 exchange with hyper's default buffers of 408 KiB: one in the connection, and two on the way to the client.
 const LARGE_BUFFERS: u64 = 3 * (408 << 10);
@@ -94,9 +94,9 @@ impl Connections {
         pool.http2_initial_stream_window_size(WINDOW)
             .http2_initial_connection_window_size(2 * MAX_STREAMS * WINDOW);
         pool.http2_keep_alive_interval(KEEP_ALIVE);
-        // Keys of metadata may have characters that the name of a header must not have.
+        // Skip invalid headers instead of failing the response, because metadata keys may have characters that header names forbid.
         pool.http1_max_headers(MAX_HEADERS).http1_ignore_invalid_headers_in_responses(true);
-        // Folded lines and a space before the colon are accepted. The setting above would drop such headers.
+        // Accept folded lines and a space before the colon, because the setting above would otherwise drop such headers.
         pool.http1_allow_spaces_after_header_name_in_responses(true);
         pool.http1_allow_obsolete_multiline_headers_in_responses(true);
         pool.http1_preserve_header_case(true);
@@ -118,7 +118,7 @@ impl Connections {
         let Outgoing { method, uri, headers, spelling, is_metadata } = outgoing;
         let has_tls = uri.scheme() == Some(&Scheme::HTTPS);
         let expects = headers.contains_key(header::EXPECT);
-        // With HTTP/2, hyper sends the host of the URL in place of the client's, and reports no `100 Continue`.
+        // Avoid HTTP/2 if the request has `Host` or `Expect`: hyper would send the URL's host instead, and report no `100 Continue`.
         let may_multiplex = has_tls && !expects && !headers.contains_key(header::HOST);
         let is_short = *is_metadata || method == Method::HEAD || seek::is_short_range(headers);
         let has_room = self.budget.available(Priority::Speed) >= limit::capped(MIN_AVAILABLE, 16);
@@ -195,7 +195,7 @@ impl Connections {
         if let Some(login) = proxy.basic_auth() {
             request.headers_mut().insert(header::PROXY_AUTHORIZATION, login.clone());
         }
-        // A proxy replaces `Host` with the host of the URL, and so would drop the bucket in `BUCKET.HOST`.
+        // Put a `Host` of the form `BUCKET.HOST` into the URL, because a proxy replaces `Host` with the URL's host and would drop the bucket.
         let host = Authority::try_from(request.headers().get(header::HOST)?.as_bytes()).ok()?;
         host.as_str().strip_suffix(request.uri().authority()?.as_str())?.strip_suffix('.')?;
         let mut parts = request.uri().clone().into_parts();

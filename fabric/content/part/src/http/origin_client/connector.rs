@@ -29,7 +29,7 @@ use super::{dial, trust};
 
 /// How long each address of an origin or a proxy may take to accept a connection. A full backlog delays that by seconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Like [`CONNECT_TIMEOUT`], for a registry. containerd pulls directly once the node has failed.
+/// Like [`CONNECT_TIMEOUT`], for a registry. It is short, because containerd falls back to a direct pull once the node has failed.
 const REGISTRY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Idle time before a keep-alive probe, for TCP and for HTTP/2.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(30);
@@ -44,7 +44,7 @@ pub(crate) struct Connector {
     tls: Arc<ClientConfig>,
     received: Arc<AtomicU64>,
     breaker: Option<Arc<Breaker>>,
-    /// The last host that any breaker has found silent.
+    /// The note for `smartswitch status` about the last host to which connections have timed out. All breakers share it.
     pub(crate) silent_host: Arc<Recent>,
 }
 
@@ -141,7 +141,7 @@ struct ProxyError {
     source: BoxError,
 }
 
-/// A connection to an origin or a proxy.
+/// A connection to an origin or a proxy that counts the bytes it receives.
 pub(crate) struct Counted {
     stream: TcpStream,
     received: Arc<AtomicU64>,

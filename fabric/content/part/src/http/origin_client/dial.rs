@@ -1,4 +1,4 @@
-//! Connects to a host that has several addresses. hyper's own connector divides its timeout among them.
+//! Connects to a host that has several addresses. Each gets the full timeout, which hyper's own connector would divide among them.
 
 use std::io;
 use std::net::SocketAddr;

@@ -32,7 +32,7 @@ use crate::http::message::spelling::{self, Spelling};
 
 /// Maximum number of requests that wait for one origin, so that an origin that hangs cannot use up the node's connections.
 const MAX_WAITING: usize = 2048;
-/// Maximum number of repositories that are remembered as private, and of checks.
+/// Maximum number of entries in each of [`Server::private`] and [`Server::checks`].
 const MAX_REPOSITORIES: usize = 1024;
 /// Maximum length of a manifest that the node hashes itself. A longer one is cached without its digest.
 const MAX_HASHED_MANIFEST: usize = 128 << 10;
@@ -60,7 +60,7 @@ pub(crate) struct Server {
     pub(crate) wants_passwords: AtomicBool,
     /// The advice for the last bucket that was requested in the wrong region.
     pub(crate) wrong_region: Recent,
-    /// The advice for requests that have gone round in a [loop](loops).
+    /// The advice for `smartswitch status` after a request has run into a forwarding [loop](loops).
     pub(crate) looping: Recent,
     /// Limits the requests that wait for the headers of a response.
     waiting: Semaphore,
@@ -68,7 +68,7 @@ pub(crate) struct Server {
     has_told_redirect: AtomicBool,
 }
 
-/// An anonymous request of the node for a manifest or a blob.
+/// A check whether a repository is public: the node requests a manifest or a blob anonymously.
 pub(crate) struct PublicCheck {
     pub(crate) began: Instant,
     pub(crate) digest: Sha256,
@@ -142,7 +142,7 @@ impl Server {
         if logs_in && registry::is_ping(request) {
             return Ok(respond(StatusCode::OK, registry::api_headers(), "{}".into()));
         }
-        // The node's own revalidation for an anonymous client has only standard headers, whose case is not worth a copy.
+        // Skip copying the header case for the node's own revalidation of an anonymous request, because that has only standard headers.
         let is_plain_probe =
             fields::revalidates(&headers) && !fields::revalidates(&request.headers) && request.is_anonymous();
         let spelling = if is_plain_probe { Spelling::default() } else { sender.spelling.clone() };
@@ -180,7 +180,7 @@ impl Server {
         let rules = &request.rules;
         match response.status().as_u16() {
             429 | 503 => self.parallel.back_off(Instant::now()),
-            // Success is noted only for the final response, because a token request or a redirect may still end in a refusal.
+            // Count a success only here, at the final response, because a token request or a redirect may still end in a refusal.
             200..400 | 404 | 410 => self.client.budget.note_success(),
             _ => {}
         }
@@ -189,7 +189,7 @@ impl Server {
         {
             self.basic_challenge.get_or_init(|| challenge.clone());
         }
-        // The 304 for a revalidation lacks most headers, so the record's spelling stays.
+        // Do not record the header case of a 304: it lacks most headers, so its list must not replace the one in the record.
         if response.status() != StatusCode::NOT_MODIFIED {
             Box::pin(spelling::record(&mut response)).await;
         }
@@ -200,7 +200,7 @@ impl Server {
             Box::pin(self.advise(&mut response, advice)).await;
         }
         if response.status() == StatusCode::OK && request.is_page() {
-            // Without a length the page is cached as an index: whole, and with the `Link` to its next page.
+            // Remove the length, so that the page is cached as an index: whole, and with the `Link` to its next page.
             response.headers_mut().remove(header::CONTENT_LENGTH);
         }
         response
@@ -218,7 +218,7 @@ impl Server {
         self.wrong_region.note(format!("{} refuses a bucket: {advice}", self.place.host()));
     }
 
-    /// Changes the headers of a request for the server at `place`.
+    /// Adapts a request's `Host` and credentials to the server at `place`, which is the origin or a host that it links to.
     fn prepare(&self, request: &Request, place: &Place, headers: &mut HeaderMap) {
         let is_linked = *place != self.place;
         if is_linked || !request.rules.host_of_client {
@@ -229,7 +229,7 @@ impl Server {
                 fields::is_harmless(name) || name.as_str().starts_with("content-") || name == header::EXPECT
             });
         } else if is_linked && name::is_signed(request.query()) {
-            // Object stores refuse a request that has both a signed query and `Authorization`.
+            // Drop `Authorization`, because object stores refuse a request that has both this header and a signed query.
             headers.remove(header::AUTHORIZATION);
         } else if let Some(password) = place.authorization()
             && !request.may_yield_token()
@@ -279,7 +279,7 @@ impl Server {
         Ok(response)
     }
 
-    /// Asks for the digest of a large body that has no validator. Some mirrors of hubs tell it only in the response to a `HEAD`.
+    /// Sends a `HEAD` to get the digest of a large body without an `ETag`, because some mirrors of model hubs send it only for a `HEAD`.
     async fn digest_at_head(
         &self,
         rules: &Rules,

@@ -16,7 +16,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum time for a request that no client waits for, including its body.
 pub(crate) const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The reason why a request has no result yet.
+/// The reason why [`Health::watch`] has returned without a result.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Silence {
     /// The request was sent, and the timeout has passed.
@@ -40,7 +40,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Notes any response of the origin.
+    /// Counts a response of the origin, whatever its status. This closes the breaker.
     pub(crate) fn responded(&self) {
         self.responses.fetch_add(1, Ordering::Relaxed);
     }
@@ -71,7 +71,7 @@ impl Health {
             return Err(Silence::NotSent);
         }
         let result = timeout(if hangs { PROBE_TIMEOUT } else { TIMEOUT }, request).await;
-        // A connection that is refused at once costs nothing, and needs no breaker.
+        // Open the breaker only after a timeout or a slow failure. A connection that is refused at once delays no client.
         if !matches!(result, Ok(Ok(_))) && began.elapsed() >= PROBE_TIMEOUT {
             self.overdue.fetch_max(next, Ordering::Relaxed);
         }

@@ -136,10 +136,10 @@ impl Login {
             self.is_refused.store(response.status() == StatusCode::UNAUTHORIZED, Ordering::Relaxed);
             if response.status().is_client_error() {
                 self.refusals.insert(scope.to_owned(), began);
-                // The password was refused. Try again without it, because public images need none.
+                // Retry without the refused password, because public images need none.
                 discard(response).await;
                 response = get(client, request, uri, None).await?;
-                // A 403 may be about the repository. It is about the password if an anonymous user gets a token.
+                // Blame the password if an anonymous user gets a token. A 403 alone is not enough, because it may be about the repository.
                 self.is_refused.fetch_or(response.status().is_success(), Ordering::Relaxed);
             }
         }

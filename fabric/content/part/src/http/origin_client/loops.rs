@@ -1,4 +1,4 @@
-//! Finds origins whose `url` leads back to a node. That happens if DNS gives the nodes' addresses for a store's name to the nodes too.
+//! Finds origins whose `url` leads back to a node. That happens if DNS points a store's name at the nodes, and the nodes use that DNS too.
 //!
 //! A node finds its own address by resolving the name. It learns of a loop through other nodes from the [`response`] that ends the loop.
 
@@ -46,7 +46,7 @@ pub(super) fn advice(place: &Place, rules: &Rules) -> String {
 
 fn remedy(place: &Place, rules: &Rules) -> String {
     let name = place.host().split(':').next().unwrap_or_default();
-    // `node_names` takes no addresses.
+    // Suggest `node_names` only for a host name, because that setting takes no addresses.
     let is_address = name.starts_with('[') || name == "localhost" || name.parse::<IpAddr>().is_ok();
     if rules.host_of_client && !is_address {
         format!("put a second name of the store in `url`, and \"{name}\" in `node_names`")
@@ -55,7 +55,7 @@ fn remedy(place: &Place, rules: &Rules) -> String {
     }
 }
 
-/// An origin that the node reaches without a proxy, at a port at which the node listens itself.
+/// An origin that may lead back to this node: it is reached without a proxy, at a port on which the node itself listens.
 #[derive(Clone)]
 struct Suspect {
     origin: String,
@@ -75,11 +75,11 @@ impl Suspect {
         config.origins.iter().filter_map(suspect).collect()
     }
 
-    /// `shared` is the `listen` of `[content]`.
+    /// Returns the origin as a suspect, if it is one. `shared` is the `listen` address of `[content]`, which serves all origins.
     fn of(name: &str, web: &WebOrigin, shared: SocketAddr) -> Option<Self> {
         let url = web.url.expose();
         let port = url.port_or_known_default()?;
-        // At the shared address, a path may lead to another origin of this node.
+        // Ignore the shared address if the path in `url` begins with another name: it may lead to another origin of this node, which is no loop.
         let is_chained = web.place.path().split('/').nth(1).is_some_and(|first| first != name);
         let listeners = web.listen.into_iter().chain((!is_chained).then_some(shared));
         let listeners = Vec::from_iter(listeners.filter(|listener| listener.port() == port));
@@ -110,13 +110,13 @@ fn accepts(listener: SocketAddr, target: IpAddr) -> bool {
         return listener.ip().to_canonical() == target;
     }
     match target {
-        // `[::]` accepts IPv4 too.
+        // Ignore the listener's address family, because `[::]` accepts IPv4 too.
         IpAddr::V4(_) => listen::is_own_address(target),
         IpAddr::V6(_) => listener.is_ipv6() && machine::own_address((target, 0).into()).is_ok(),
     }
 }
 
-/// Adds a warning to each `url` that leads to this node. This resolves names.
+/// Adds a warning to each `url` that leads to this node. Blocks on DNS lookups.
 pub(crate) fn warn(document: &Document<'_>, config: &Config) {
     let suspects = Suspect::all(config);
     for mut table in document.tables("origin", "[[origin]]") {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// How long a failure is remembered. It must expire, because the origin may recover while no request is sent to it.
 const FAILURE_TTL: Duration = Duration::from_secs(10);
 
-/// The failures that have outlasted their retries, since the origin last served a request.
+/// Tracks which URLs of an origin keep failing despite retries. It is reset when the origin serves a request.
 #[derive(Default)]
 pub(crate) struct Outage(Mutex<Option<Failure>>);
 
@@ -26,7 +26,7 @@ impl Failure {
 }
 
 impl Outage {
-    /// Whether the URL with this cache key is known to fail. One failing URL tells nothing about the others.
+    /// Whether the URL with this cache key is taken to fail: it has failed recently, or several URLs have, which suggests an outage.
     pub(crate) fn covers(&self, key: &Name) -> bool {
         let is_covered = |failure: &Failure| {
             failure.is_recent() && failure.only_key.as_ref().is_none_or(|only| only == key)

@@ -16,7 +16,7 @@ const MAX_REDIRECTS: usize = 5;
 /// Follows redirects to listed hosts, and for a blob or a manifest of a registry to any host. Returns the last response, and the headers of the
 /// origin's own redirect if the node has followed it.
 ///
-/// The response of an unlisted host counts only if it is that content. Otherwise, as with a login page, the client gets the redirect.
+/// An unlisted host's response is used only if it is that blob or manifest, or an outage. Otherwise (a login page) the client gets the redirect.
 pub(super) async fn follow(
     client: &Client,
     origin: &Place,
@@ -90,7 +90,7 @@ fn resolve(base: &Uri, location: &str) -> Option<Uri> {
         .or_else(|| reqwest::Url::parse(&base.to_string()).ok()?.join(location).ok()?.as_str().parse().ok())
 }
 
-/// Returns the headers of a redirect whose body is gone.
+/// Returns the headers of a redirect without `Content-*`, because its body was discarded.
 fn without_body(redirect: &HeaderMap) -> HeaderMap {
     fields::only(redirect, |name, _| !name.as_str().starts_with("content-"))
 }

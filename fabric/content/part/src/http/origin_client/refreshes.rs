@@ -19,7 +19,7 @@ use super::health::BACKGROUND_TIMEOUT;
 const MAX_RUNNING: usize = 16;
 /// Maximum number of objects whose revalidation waits, runs, or has just failed.
 const MAX_QUEUED: usize = 1024;
-/// The pause before a hit may repeat a revalidation that has settled nothing, as in an outage.
+/// How long an object stays queued after a revalidation without a verdict, as in an outage, so that hits do not repeat it at once.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Minimum time from a probe that has failed to the next one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
@@ -34,12 +34,12 @@ pub(crate) struct Refreshes {
 #[derive(Default)]
 struct State {
     objects: HashSet<Name>,
-    /// The recent probes that run or have failed, each with the time of its start. The newest is last.
+    /// Revalidations let through while the queue is paused, still running or failed, with their start times. Newest last.
     probes: Vec<(Name, Instant)>,
 }
 
 impl State {
-    /// Makes the revalidation of an object a probe, if one is due.
+    /// Returns whether an object's revalidation may run as a probe although the queue is paused. If so, records its start.
     fn begin_probe(&mut self, object: &Name) -> bool {
         self.probes.retain(|(_, began)| began.elapsed() < SAME_PROBE_INTERVAL);
         let is_due =
@@ -73,7 +73,7 @@ impl Refreshes {
             return true;
         }
         if state.objects.len() >= MAX_QUEUED {
-            // `false` would make the client revalidate for itself. That must not happen while the origin is overloaded.
+            // Return `true` while paused even though the queue is full, because `false` makes the client revalidate at the overloaded origin.
             return is_probe;
         }
         if is_probe && !state.begin_probe(object) {
@@ -92,7 +92,7 @@ impl Refreshes {
         revalidation: impl Future<Output = bool>,
     ) {
         let permit = self.running.acquire().await;
-        // The origin may have asked for a pause while this revalidation was queued.
+        // Check for a pause again, because the origin may have asked for one while this revalidation was queued.
         let may_run =
             (is_probe || budget.allows_background()) && budget.withdraw(Instant::now() + RETRY_PAUSE).await;
         let is_settled = may_run && timeout(BACKGROUND_TIMEOUT, revalidation).await.unwrap_or(false);

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use super::{HttpOrigin, HttpOrigins, Permits, Target, split};
 use crate::peer::wire::{MARK, STALE_MARK};
 
-/// How long the result of a search for other origins is used. The search takes longer in a larger fleet.
+/// How long the result of a directory search for other origins is cached, because the cost of the search grows with the fleet.
 const SEARCH_TTL: Duration = Duration::from_millis(100);
 
-/// All that a node knows of another node's origin.
+/// All that a node knows of another node's origin. It is stored on disk, for use while the directory is unreachable.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct OriginNote {
     #[prost(bytes = "vec", tag = "1")]
@@ -40,7 +40,7 @@ impl HttpOrigin {
 impl HttpOrigins {
     /// Returns the origin that other nodes have published with a name.
     pub(super) fn published(&self, name: &str) -> Option<Arc<HttpOrigin>> {
-        // Nodes that are down count too, so that this node can still find the objects that it has cached for their origin.
+        // Include nodes that are down, so that this node can still find the objects that it has cached for their origin.
         let others =
             Vec::from_iter(self.listed(Some(name)).filter(|entry| !self.members.is_this(entry.node)));
         let gateways = others.iter().filter(|entry| entry.mark == MARK);

@@ -40,7 +40,7 @@ impl HttpOrigins {
         self.patterns.read().iter().find_map(|patterns| {
             let create = || {
                 let config = patterns.config.origin(registry).ok_or(())?;
-                // The registries share their counters, their notes and their bandwidth, but each fails alone.
+                // Share the section's counters, status notes and bandwidth limit. Keep the rest apart, so that one failing registry stops no other.
                 let State { metrics, responses, limiter, stale, rate_limit, last_rate_limit, .. } =
                     &*patterns.state;
                 let state = State {
@@ -76,11 +76,11 @@ impl HttpOrigins {
         let (registry, query) = namespace::of(uri)?;
         let (origin, path) = match self.by_host(namespace::server(&registry), uri) {
             Some(Target { origin, path, .. }) => (origin, path),
-            // The link to the token server would lead to the other origin with this name.
+            // Ignore the patterns if a configured origin has the registry's name, because the link to the token server would lead there.
             None if self.own().contains_key(&registry) => return None,
             None => (self.matching(&registry)?, uri.path().to_owned()),
         };
-        // Links in the reply have no `ns`, so they need the origin's name.
+        // Put the origin's name in front of links in the response, because they carry no `ns` to identify the registry.
         Some(Target { front: format!("/{}", origin.name), origin, path, query })
     }
 

@@ -1,4 +1,4 @@
-//! Loads the records of a key from the store, and keeps the stored ones on the disk while the key is in use.
+//! Loads the records of a key from the store, and protects them from eviction while the key is in use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ use naming::Name;
 
 use super::{Decoded, Known, Records, Variants, chunk_of};
 
-/// Maximum number of names in the first listing of a key. It has all records of most keys, because they come before the bytes.
+/// Maximum number of names in the first listing of a key. That is enough for most keys, because records sort before the body's chunks.
 const FIRST_LISTING: usize = 4;
 
 impl Records {
@@ -45,7 +45,7 @@ impl Records {
         }
     }
 
-    /// Whether a purge of a key has ended since its entry was loaded. The entry notes the epoch, so the purges are searched once for each.
+    /// Whether a purge of a key has ended since its entry was loaded. A `false` is cached in the entry until the purge epoch changes.
     fn is_purged(&self, key: &Name, decoded: &Decoded) -> bool {
         let epoch = self.purges.epoch();
         if decoded.purge_epoch() == epoch {
@@ -58,12 +58,12 @@ impl Records {
         false
     }
 
-    /// Whether the records of an entry may be written again. A purge may have removed them from the store.
+    /// Whether the records of an entry may be written again. Not if a purge has run since the load, because that would undo the purge.
     pub(super) fn may_rewrite(&self, key: &Name, decoded: &Decoded) -> bool {
         !self.purges.has_run_since(key, decoded.purge_epoch())
     }
 
-    /// Keeps the stored records of a key that is in use on the disk.
+    /// Protects the stored records of a key that is in use from eviction.
     ///
     /// The store itself keeps a record as long as the bytes below its key. A redirect has no bytes, and those of a digest may be below
     /// another key, so these records are made hot.

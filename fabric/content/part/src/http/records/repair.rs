@@ -23,7 +23,7 @@ impl Records {
         !before.are_all_in_use || self.store.drive_state() != before
     }
 
-    /// Notes that the present records of a key are not public, also those that cannot be read now. Records with the body
+    /// Notes an invalidation of a key's present records, so that it also reaches those on a drive that is out of use. Records with the body
     /// version `spared` stay as they are.
     pub(in crate::http) fn note_missed(&self, key: &Name, spared: Option<Digest>) {
         let until = self.next_version(&mut self.writing.lock());
@@ -86,7 +86,7 @@ impl Records {
         is_done
     }
 
-    /// Like [`Self::repair_table`], for the keys in the filter. It cannot list them, so all names on the drives are scanned.
+    /// Like [`Self::repair_table`], for the keys in the overflow filter. A filter cannot list its keys, so all names on the drives are scanned.
     async fn repair_filter(&self, drives: DriveState) -> bool {
         let Some(overflows) = self.missed.read().overflows() else { return true };
         let root = Name::root();
@@ -133,7 +133,7 @@ impl Records {
         let missed = self.missed(key);
         let stored = self.load(key).await;
         let mut version = self.writing.lock();
-        // The drives may have been read before a removal.
+        // Give up if the entry was replaced or dropped meanwhile, because the load may have read records that have since been removed.
         if !self.known.peek(key).is_some_and(|current| Arc::ptr_eq(&current, known)) {
             return false;
         }
@@ -142,7 +142,7 @@ impl Records {
         let mut variants = stored.variants.to_vec();
         for (name, record) in &*known.value.variants {
             if stored.variants.iter().all(|(stored, _)| stored != name) {
-                // A record that was made while no drive was in use may have left the store's memory.
+                // Restore a record that the load did not find. If it was made while no drive was in use, the store may have lost it.
                 if keep == Keep::Disk && stored.partial_in.is_none() && may_rewrite {
                     self.store.restore(name, chunk_of(record));
                 }
@@ -155,7 +155,7 @@ impl Records {
         let is_covered =
             |(name, record): &(Name, Arc<Record>)| missed.is_some_and(|missed| missed.covers(name, record));
         let first = variants.iter().position(is_covered);
-        // The newer records are written again too, so that they remain the newer ones.
+        // Rewrite the first invalidated record and all newer ones, so that their new versions keep their order.
         for variant in variants.split_off(first.unwrap_or(variants.len())) {
             self.store.remove(variant.0.as_name());
             let record =

@@ -32,7 +32,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(50);
 const CREDIT: &[u8] = b"c";
 const END: &[u8] = b"e";
 
-/// The flow control of a pipe. Both ends must use the same.
+/// The flow control window of a pipe. Both ends must use the same one, because a credit carries no length.
 #[derive(Clone, Copy)]
 pub(crate) struct Window {
     /// Bytes that may be sent and not read yet.
@@ -51,7 +51,7 @@ impl Window {
     }
 }
 
-/// An end of the stream. The exchange is over when the reply is, even if the request's body is not.
+/// The role of one end of the stream. The exchange ends with the reply, even if the request's body is incomplete.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
     Asks,
@@ -63,7 +63,7 @@ pub(crate) struct Pipe {
     receiver: ChunkReceiver,
     /// The incoming body, with `None` at its end. Holds at most the [`Window`] and one more chunk.
     incoming: mpsc::UnboundedSender<Option<Bytes>>,
-    /// The lengths of the incoming chunks that were read.
+    /// The lengths of the incoming chunks that the body's reader has consumed. They are returned to the other end as credit.
     read: mpsc::UnboundedReceiver<usize>,
 }
 
@@ -73,7 +73,7 @@ impl Pipe {
         let ((incoming, chunks), (lengths, read)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let body = stream::try_unfold((chunks, lengths), async |(mut chunks, lengths)| {
             let data: Option<Bytes> = chunks.recv().await.ok_or("the other node has aborted the transfer")?;
-            // Sending fails once the pipe has ended. The other node needs no more credit then.
+            // Ignore a send error: it means that the pipe has ended, so the other node needs no more credit.
             _ = lengths.send(data.as_ref().map_or(0, Bytes::len));
             Ok::<_, BoxError>(data.map(|data| (data, (chunks, lengths))))
         });
@@ -87,12 +87,12 @@ impl Pipe {
         side: Side,
         Window { bytes: window, step }: Window,
     ) -> Result<(), BoxError> {
-        // The first chunk of a reply is its header, which must stay whole.
+        // Cut the first chunk at `STEP` even with a narrow window, because in a reply it is the header, which must stay whole.
         let chunks = |(index, data)| stream::iter(cut(data, if index == 0 { STEP } else { step }));
         let mut outgoing = pin!(outgoing.enumerate().flat_map(chunks));
         let (mut under_way, mut owed, mut is_sending, mut is_signal) = (0_usize, 0, true, false);
         loop {
-            // Failures to send are left to the receiving half: it still has the rest of the reply, or fails too.
+            // Ignore send errors and keep receiving: the receiving half either still has the rest of the reply, or fails too.
             tokio::select! {
                 chunk = self.receiver.next() => match chunk?.ok_or(StreamError::CutOff)? {
                     chunk if !std::mem::replace(&mut is_signal, chunk.is_empty()) => {
@@ -170,7 +170,7 @@ pub(crate) async fn send_over_tcp(
     }
 }
 
-/// Cuts data into chunks, none of them empty.
+/// Cuts data into chunks of at most `step` bytes. None is empty, because an empty chunk announces a signal in a [`Pipe`].
 fn cut<E>(data: Result<Bytes, E>, step: usize) -> Vec<Result<Bytes, E>> {
     match data {
         Ok(data) => data.chunks(step).map(|chunk| Ok(data.slice_ref(chunk))).collect(),

@@ -78,8 +78,8 @@ impl FabricStreams {
         if let Some(reply) = neighbours.request_over_tcp(node, &WEB, &header).await.map_err(failed)? {
             return receive(reply, &header).await.map_err(failed);
         }
-        // Memory is reserved once the length is known, because waiting for the maximum would delay short responses. If it does not fit,
-        // the request is repeated with a narrow window.
+        // Reserve memory only once the length is known, because waiting for the maximum would delay short responses. If it does not fit,
+        // repeat the request with the narrow window, which needs no reservation.
         let exchanged = exchange(header.clone(), body).await?;
         let has_body = method != Method::HEAD && exchanged.response.status() != StatusCode::NOT_MODIFIED;
         let bytes = if has_body { pipe::memory_for(exchanged.response.headers()) } else { 0 };

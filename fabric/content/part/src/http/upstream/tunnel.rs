@@ -1,6 +1,6 @@
 //! Requests and replies between nodes, each on a stream of the fabric: first a header, then the body.
 //!
-//! Bodies of HTTP origins leave a node only this way. The request is the reader's own, with its credentials. The node with the copy
+//! Bodies of HTTP origins leave a node only this way. The request is the client's own, with its credentials. The node with the cached body
 //! revalidates it, unless it may send the body [by name](fabric_web::proof::for_peer).
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::http::message::response::respond;
 use crate::http::request::ClientRequest;
 use crate::trace;
 
-/// Requests for HTTP origins. The number is part of the protocol between nodes.
+/// The stream type of requests for HTTP origins. Do not change its number, which is part of the protocol between nodes.
 pub(crate) const WEB: Streams = Streams::new(19, "content-web").concurrent(4096);
 
 /// Carries requests to other nodes.
@@ -39,7 +39,7 @@ pub(crate) trait Tunnel: Send + Sync {
     ) -> BoxFuture<'a, Result<PeerResponse, UpstreamError>>;
     /// Tells `nodes` to remove an object from their caches.
     fn discard<'a>(&'a self, nodes: Vec<NodeId>, object: &'a Name) -> BoxFuture<'a, ()>;
-    /// Returns whether an upgrade explains the failure of a request to `node`. If so, this pauses for the caller's next attempt.
+    /// Returns `true` if an upgrade explains a failed request to `node`. It then pauses first, so that the caller can retry at once.
     fn awaits_upgrade(&self, node: NodeId) -> BoxFuture<'_, bool>;
 }
 
@@ -71,16 +71,16 @@ pub(crate) struct RequestHeader {
     /// The encoded [trace] context. It is empty if the request is not traced.
     #[prost(bytes = "vec", tag = "12")]
     pub(crate) trace: Vec<u8>,
-    /// The digest that a `HEAD` has told for the URL, if any.
+    /// The expected SHA-256 digest of the body, from the URL's path or from an earlier `HEAD`. Empty if unknown.
     #[prost(bytes = "vec", tag = "13")]
     pub(crate) expected: Vec<u8>,
     /// Whether the sender holds back the request body until it gets `100 Continue`.
     #[prost(bool, tag = "14")]
     pub(crate) expects_continue: bool,
-    /// The index of the only stripe that the asker wants.
+    /// The index of the only stripe that the sender wants.
     #[prost(uint32, optional, tag = "15")]
     pub(crate) stripe: Option<u32>,
-    /// The nodes that have passed the request on, without its last sender.
+    /// The nodes that have forwarded the request, except for the sender, which the receiver adds.
     #[prost(uint64, repeated, tag = "16")]
     pub(crate) hops: Vec<u64>,
     /// Whether the pipe has the narrow [window](super::pipe::Window).
@@ -90,7 +90,7 @@ pub(crate) struct RequestHeader {
     /// The [list](crate::http::message::spelling) of the header names with capital letters.
     #[prost(bytes = "vec", tag = "19")]
     pub(crate) spelling: Vec<u8>,
-    /// The version that may come by name. It is empty for any version, and absent for none.
+    /// The version that the receiver may send by name, without revalidating. Empty allows any version, and absent allows none.
     #[prost(bytes = "vec", optional, tag = "20")]
     pub(crate) by_name: Option<Vec<u8>>,
     #[prost(bool, tag = "21")]
@@ -106,7 +106,7 @@ pub(crate) struct RequestHeader {
     /// Whether the receiver may hedge its request to the origin. Set once the origin has responded to the client's request at any node.
     #[prost(bool, tag = "25")]
     pub(crate) may_hedge: bool,
-    /// Whether the sender's section of the origin has a `client_ca`.
+    /// Whether the sender demands client certificates (`client_ca`) for this origin. The receiver refuses the request on a mismatch.
     #[prost(bool, tag = "26")]
     pub(crate) demands_certificate: bool,
 }
@@ -133,7 +133,7 @@ pub(crate) struct ResponseHeader {
     cached_end: Option<u64>,
     #[prost(bool, tag = "11")]
     is_answered: bool,
-    /// The opposite of [`PeerFacts::may_be_rewritten`].
+    /// The negation of [`PeerFacts::may_be_rewritten`], so that an absent field means that the page may be rewritten.
     #[prost(bool, tag = "12")]
     is_original: bool,
 }
@@ -183,7 +183,7 @@ impl ResponseHeader {
     }
 }
 
-/// A request for a peer.
+/// A request on its way to a peer or to the origin: the client's request, and what this node changes or adds.
 #[derive(Clone, Copy)]
 pub(crate) struct OutgoingRequest<'a> {
     pub(crate) request: &'a ClientRequest,
