@@ -41,7 +41,9 @@ def duckdb_connection() -> Any:
     # The extension takes the region and the credentials from the environment.
     database.load_extension(str(extension))
     scheme, host = ENDPOINT.split("://")
-    database.execute("SET enable_progress_bar = false; SET httpfs_connection_caching = true")
+    database.execute("SET enable_progress_bar = false")
+    # The guide to private buckets recommends these two settings.
+    database.execute("SET httpfs_connection_caching = true; SET parquet_prefetch_column_gap = 0")
     database.execute(f"SET s3_endpoint = '{host}'; SET s3_use_ssl = {scheme == 'https'}; SET s3_url_style = 'path'")
     if PROXY:
         database.execute(f"SET http_proxy = '{PROXY}'")
