@@ -1,10 +1,10 @@
-//! The front end of the [read engine](fabric_content::read).
+//! Connects HTTP response bodies to the [read engine](fabric_content::read).
 //!
 //! | module | contents |
 //! |---|---|
-//! | `reader` | makes a body of the selected bytes |
-//! | `source` | opens runs with the client's own request |
-//! | `digest` | checks SHA-256 |
+//! | `reader` | builds a response body from the byte range that the request selects |
+//! | `source` | fetches missing ranges by resending the client's request |
+//! | `digest` | verifies the SHA-256 digest of a body |
 
 mod digest;
 pub(super) mod reader;

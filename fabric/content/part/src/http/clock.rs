@@ -1,8 +1,8 @@
-//! The time of day, for lifetimes and for the expiry of tokens. All timeouts use tokio's clock instead.
+//! The wall clock, for the freshness lifetimes of responses and the expiry of tokens. Timeouts use tokio's monotonic clock instead.
 
 use std::time::{Instant, SystemTime};
 
-/// The source of the time of day.
+/// A function that returns the wall-clock time. The simulation tests supply their own.
 #[derive(Clone, Copy)]
 pub(crate) struct WallClock(pub(super) fn() -> SystemTime);
 
@@ -14,7 +14,7 @@ impl WallClock {
     }
 }
 
-/// Returns the time on tokio's clock, for code that has no clock of its own.
+/// Returns tokio's monotonic time as a standard [`Instant`], to pass to sans-io code that never reads a clock itself.
 pub(super) fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }

@@ -1,4 +1,4 @@
-//! `smartswitch where`, `ls`, `forget` and pins for HTTP origins.
+//! Implements the commands `smartswitch where`, `ls` and `forget` for HTTP origins, and finds the objects to pin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,21 +18,23 @@ use super::earlier::all_keys;
 use super::message::rate_limit::LastRateLimit;
 use super::{ClientRequest, Web};
 
-/// The number of components in a cache key, and in its prefixes for the origin and for the path.
+/// The number of name components in a cache key.
 const KEY: usize = 4;
+/// The number of leading components of a cache key that identify the origin.
 const ORIGIN: usize = 2;
+/// The number of leading components of a cache key that identify the origin and the path.
 const PATH: usize = 3;
 
 /// A cached file, or the sum of the cached files in a folder.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct CachedEntry {
-    /// Ends with a slash if it is a folder.
+    /// The name of the file or folder. A folder's name ends with a slash.
     pub(crate) name: String,
-    /// Bytes at the origin.
+    /// The full size in bytes, including the parts that are not cached. For a folder, the sum over its cached files.
     pub(crate) size: u64,
     /// Bytes cached at this node.
     pub(crate) cached: u64,
-    /// Seconds since 1970 until which all of it is pinned.
+    /// The Unix time in seconds at which the pin expires; for a folder, the earliest among its files. `None` if any file is not pinned.
     pub(crate) pinned_until: Option<u64>,
 }
 
@@ -44,7 +46,7 @@ impl ClientRequest {
 }
 
 impl Web {
-    /// Returns the object that a request is served from, and the prefixes of the records that lead to it.
+    /// Returns the cached object that serves a request, and the name prefixes of the records through which a lookup finds that object.
     pub(crate) async fn stored(&self, request: &ClientRequest) -> Option<(Object, Vec<Name>)> {
         let record = self.cache.records.lookup(&request.http).await?;
         let digest = record.body.digest();
@@ -55,13 +57,15 @@ impl Web {
         ];
         let mut records: Vec<_> = keys.iter().flatten().filter_map(|key| record::prefix(key).ok()).collect();
         if Resource::of(&request.http).is_some_and(|resource| resource.kind != Kind::File) {
-            // Use the whole key as the prefix for a listing, because it has a body for each user, and changes with the download count.
+            // For a model hub's listing, cover everything below the key instead of one object's records. A listing has a separate body for each user,
+            // and a new one whenever its download count changes.
             records = vec![request.http.key.clone()];
         }
         Some((self.source(request, record).await.object.clone(), records))
     }
 
-    /// Whether a request counts as an index: its record lacks a strong validator, or is missing because it is stored only after the last byte.
+    /// Whether the URL counts as an index, which is a body without a strong validator.
+    /// A URL without a record counts too, because the record of an index is stored only after its last byte has arrived.
     pub(crate) async fn is_index(&self, request: &ClientRequest) -> bool {
         self.cache
             .records
@@ -70,7 +74,8 @@ impl Web {
             .is_none_or(|record| record.body.validator == Validator::Weak)
     }
 
-    /// Returns the record whose object holds the body: that of another URL if it has cached the same digest, or else `record`.
+    /// Returns the record whose object holds the body. That is another URL's record if a verified body with the same digest is cached under that URL,
+    /// and otherwise `record`.
     async fn source(&self, request: &ClientRequest, record: Arc<Record>) -> Arc<Record> {
         match self
             .cache
@@ -87,7 +92,8 @@ impl Web {
         }
     }
 
-    /// Lists the cached file at a path, and the entries of the folder there. `None` if the disk does not answer.
+    /// Lists what is cached at the request's path: the file with that path, and the entries of the folder with that path.
+    /// Returns `None` if the disk does not respond.
     pub(crate) async fn list(&self, store: &dyn Store, request: &ClientRequest) -> Option<Vec<CachedEntry>> {
         let (cache, folder) = (&self.cache, name::plain(request.http.path.trim_end_matches('/')));
         let origin = request.http.key.as_name().prefix(ORIGIN);
@@ -119,7 +125,7 @@ impl Web {
         Some(entries.into_values().filter(|entry| entry.cached > 0).collect())
     }
 
-    /// Returns the object with the body of a URL.
+    /// Returns the object under which the URL's body is or would be cached. Sends a `HEAD` to the origin if the URL has no record.
     pub(crate) async fn object(&self, request: &ClientRequest) -> Option<Object> {
         let (cache, http) = (&self.cache, &request.http);
         if let Some(record) = cache.records.all(&http.key).await.next() {
@@ -132,8 +138,8 @@ impl Web {
         Some(Record::new(http, Part::of(status, headers).ok()?.body, status, headers).ok()?.object)
     }
 
-    /// Removes a path with all its queries and variants, a folder with all below it, or the whole origin. Returns the number of chunks, or `None` if
-    /// the disk does not answer.
+    /// Purges the request's path: a file with all its queries and variants, a folder with everything below it, or the whole origin.
+    /// Returns the number of removed chunks, or `None` if the disk does not respond.
     pub(crate) async fn forget(
         &self,
         store: &dyn Store,
@@ -172,7 +178,7 @@ impl Web {
             prefixes.extend(request.origin.digest_name(digest));
         }
         let removed = store.remove_all_below(&prefixes).await;
-        // Drop the records from memory explicitly, because those of digests belong to no URL, so the end of the purge does not drop them.
+        // Drop the records from memory explicitly. Ending the purge drops only records that are keyed by URL, not those keyed by digest.
         prefixes.iter().for_each(|key| cache.records.forget(key));
         removed
     }
@@ -186,7 +192,8 @@ impl Web {
     }
 }
 
-/// Returns the cache keys of a path. If the path ends with a slash, or nothing is cached for it, it also counts as a folder.
+/// Returns the cache keys of the request's path.
+/// Also returns the keys in the folder of that name if the path is empty, ends with a slash, or has nothing cached itself.
 async fn keys_below(store: &dyn Store, request: &ClientRequest) -> Option<BTreeSet<Name>> {
     let path = &request.http.path;
     let own_keys = Vec::from_iter(all_keys(request, path, request.http.query()));
@@ -201,7 +208,7 @@ async fn keys_below(store: &dyn Store, request: &ClientRequest) -> Option<BTreeS
         for own in own() {
             let origin = own.prefix(ORIGIN);
             keys.extend(names_in_folder(store, origin, &folder).await?.iter().map(key));
-            // Include all paths that are keyed by their digest, as very long ones are, because any of them may be in this folder.
+            // A very long path is keyed by a hash of the path, which does not show its folder. Include all such paths, since any may be in this one.
             for path in digest_paths(store, origin).await? {
                 keys.extend(store.names_below(path.as_name()).await?.iter().map(key));
             }
@@ -225,7 +232,7 @@ async fn names_in_folder(store: &dyn Store, origin: NameRef<'_>, folder: &str) -
     Some(names)
 }
 
-/// Returns the key prefixes of the very long paths, which are keyed by their digest. Unlike plain paths, they do not begin with a slash.
+/// Returns the key prefixes of paths so long that their key holds a hash of the path. They are recognized by not beginning with a slash.
 async fn digest_paths(store: &dyn Store, origin: NameRef<'_>) -> Option<Vec<Name>> {
     let mut low = [0; Digest::LEN];
     let mut paths = store.children(origin, &low, Some(b"/")).await?;
@@ -234,7 +241,8 @@ async fn digest_paths(store: &dyn Store, origin: NameRef<'_>) -> Option<Vec<Name
     Some(paths)
 }
 
-/// Returns the name under which a path appears in the list of a folder, if it is the folder's own path or lies below it.
+/// Returns the name of `path` in the listing of `folder`, or `None` if it is neither `folder` itself nor below it.
+/// For example, `/a/b/c` is listed as `b/` in the folder `/a`.
 fn entry_name(path: &[u8], folder: &str) -> Option<String> {
     let name = match path.strip_prefix(folder.as_bytes())? {
         b"" => path.rsplit(|byte| *byte == b'/').next()?,
@@ -244,7 +252,7 @@ fn entry_name(path: &[u8], folder: &str) -> Option<String> {
     Some(percent_decode(name).decode_utf8_lossy().into_owned())
 }
 
-/// Returns the bytes of an object that are among the stored `names`.
+/// Returns the number of cached bytes of `object`, given the `names` of the stored extents. Overlapping extents count once.
 fn cached_bytes(object: &Object, names: &BTreeSet<Name>) -> u64 {
     let below = names
         .range(object.name.clone()..)

@@ -1,4 +1,4 @@
-//! Hands bytes to a client: counts them, and frames them for `smartswitch get`, which shows their sources.
+//! Counts the body bytes that a client receives. For `smartswitch get`, also wraps them in frames that name their source, such as disk or a peer.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::message::spelling::Spelling;
 use super::request::ClientRequest;
 use crate::reply::{SOURCES, frame};
 
-/// Counts bytes of the body, and returns them as the client gets them.
+/// Adds `bytes` to the origin's metrics and returns them, wrapped in a source frame if the client has requested such frames.
 pub(super) fn deliver(request: &ClientRequest, from: FetchedFrom, bytes: Bytes) -> Bytes {
     count(request, from, &bytes);
     if request.with_sources { frame(from, bytes) } else { bytes }
@@ -29,7 +29,8 @@ fn count(request: &ClientRequest, from: FetchedFrom, bytes: &Bytes) {
     }
 }
 
-/// Builds the response for a body from [`deliver`]. If the body has source frames, `Content-Length` moves to the header [`SOURCES`].
+/// Builds the response for a body from [`deliver`].
+/// Source frames make the body longer, so in that case the value of `Content-Length` moves to the header [`SOURCES`].
 pub(super) fn respond(
     request: &ClientRequest,
     status: StatusCode,
@@ -44,7 +45,7 @@ pub(super) fn respond(
     response::respond(status, headers, body)
 }
 
-/// Passes a response on as it came.
+/// Forwards an upstream response without caching it. Counts its bytes, and adds source frames to a 200 if the client has requested them.
 pub(super) fn pass(request: &Arc<ClientRequest>, response: Response, from: FetchedFrom) -> Response {
     let (head, mut body) = response.into_parts();
     if (from != FetchedFrom::Origin || !request.origin.is_own()) && !body.is_end_stream() {
@@ -66,7 +67,8 @@ pub(super) fn pass(request: &Arc<ClientRequest>, response: Response, from: Fetch
     };
     let body = if body.is_end_stream() { body } else { Body::new(body.inspect_frame(count)) };
     let mut response = response::respond(head.status, head.headers, body);
-    // Copy the extension in which hyper keeps the case of header names, because a 304 needs it. Other responses carry the case in a header.
+    // Copy the extension in which hyper stores the case of header names. A 304 has only this extension, whereas other responses carry the case in the
+    // `SPELLING` header.
     if let Some(Spelling(extensions)) = head.extensions.get::<Spelling>() {
         response.extensions_mut().extend(extensions.clone());
     }

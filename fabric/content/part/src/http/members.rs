@@ -6,11 +6,11 @@ use naming::{Name, NameRef, NodeId};
 use crate::peer::neighbours::Neighbours;
 
 pub(super) trait Members: Directory {
-    /// Whether this is the node's own id.
+    /// Whether `node` is the id of the local node.
     fn is_this(&self, node: NodeId) -> bool;
     /// Returns the live nodes among `nodes`, without this node. The nearest come first.
     fn living(&self, nodes: &[NodeId]) -> Vec<NodeId>;
-    /// Returns the names below `prefix` that nodes have published for their origins, each with its node.
+    /// Returns the directory's origin entries below `prefix`, each with the node that published it.
     fn origins(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)>;
     /// Whether this node is still waiting for the directory's list of origins, so that [`Self::origins`] may be incomplete.
     fn awaits_origins(&self) -> bool;

@@ -1,12 +1,12 @@
-//! Responses, their bodies and their errors, whoever has sent them.
+//! Types for the responses of the origin, of peers and of the cache, and for their bodies and errors.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `answer` | a response of the cache, with its outcome |
-//! | `fetched` | a response with its sender, and the facts that a peer adds |
+//! | `fetched` | an upstream response with its sender, and the metadata that a peer adds |
 //! | `feed` | reads a body into chunks |
 //! | `response` | builds, buffers and drops responses |
-//! | `rate_limit` | the last response with which an origin has limited the rate of requests |
+//! | `rate_limit` | the most recent rate limit that an origin has imposed |
 //! | `spelling` | the case of header names |
 //! | `error` | the ways in which a request fails |
 

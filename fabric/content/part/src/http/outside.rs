@@ -1,4 +1,5 @@
-//! The I/O of the HTTP cache. All code that waits, retries or shares a request is above these traits, and so runs in the simulation.
+//! The I/O of the HTTP cache (disk, network and clock), in a form that the simulation tests can replace.
+//! The implementations do only I/O. Waiting, retrying and request collapsing belong in their callers, so that the simulation covers that logic.
 
 use std::sync::Arc;
 

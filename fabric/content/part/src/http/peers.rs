@@ -28,7 +28,7 @@ use super::upstream::pipe::{self, Pipe, Side, Window, send_over_tcp};
 use super::upstream::tunnel::{RequestHeader, ResponseHeader};
 use crate::trace;
 
-/// Answers the requests of other nodes.
+/// Spawns a task for each incoming stream, which answers the peer's request on that stream.
 pub(crate) async fn serve_requests(mut streams: mpsc::Receiver<IncomingStream>, web: Arc<Web>) {
     let uploads = Lane::new(web.cache.content.budget(), limit::scaled_len(pipe::LANE_SLOTS));
     while let Some(stream) = streams.recv().await {
@@ -75,7 +75,7 @@ async fn serve_over_tcp(sender: ChunkSender, web: Arc<Web>, header: RequestHeade
 }
 
 pub(super) async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) -> PeerResponse {
-    // Refuse with 421 rather than 502, because after a 502 the peer would serve stale content of an origin that is gone.
+    // Refuse with 421 rather than 502. The peer would take a 502 for an outage, and serve stale content of an origin that has been removed.
     let unknown = || {
         (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
             .into_response()
@@ -95,14 +95,16 @@ pub(super) fn chunks(
     stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers, &facts))]).chain(body)
 }
 
-/// Answers the request of another node. `None` if it is not for an origin that this node knows, or if this node has missed a purge.
+/// Answers the request of another node.
+/// Returns `None` if the request is malformed, if this node cannot serve its origin, or if this node has missed a purge that the sender requires.
 async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResponse> {
     let mut role = Role::try_from(header.role).ok()?;
     if role != Role::Relay && !web.purges.admits_peer(header.last_purge).await {
         if role != Role::Client {
             return None;
         }
-        // Relay past the cache instead of refusing: this node may have missed a purge, but the peer has no other path to the origin.
+        // This node may have missed a purge, so its cache must not answer. Relay to the origin instead of refusing, because the peer uses this node
+        // as its gateway and has no other path to the origin.
         role = Role::Relay;
     }
     let origin = web.origins.named(&header.origin)?;
@@ -111,11 +113,13 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
         return None;
     }
-    // Refuse if only the peer demands client certificates for this origin, because this node would serve the cached body to anybody.
+    // Refuse if the peer demands client certificates for this origin and this node does not. This node would cache the body and serve it to clients
+    // without a certificate.
     if header.demands_certificate && origin.client_ca.is_none() {
         return None;
     }
-    // Refuse a peer that does not check client certificates. After the 421 it tries another source, or passes the text to its client.
+    // Refuse if this node demands client certificates for this origin and the peer does not, because the peer would serve anybody.
+    // After the 421 the peer tries another source, or passes the error message on to its client.
     if origin.client_ca.is_some() && !header.demands_certificate {
         return Some((StatusCode::MISDIRECTED_REQUEST, origin.certificate_refusal()).into_response().into());
     }
@@ -143,7 +147,8 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     let method = header.method.parse().ok()?;
     let mut request = ClientRequest::new(method, target, fields::decode(header.fields)?, peer, caller)?;
     request.wants_original = header.wants_original;
-    // Allow hedging for a specific version too. Such a request is never a client's first: it continues a response, or follows a revalidation.
+    // Also allow hedging if the peer names a version. The origin has then answered before, because a peer learns the version only from a response
+    // that it is continuing or from a revalidation.
     request.retry_policy.is_answered_elsewhere = header.may_hedge || matches!(by_name, ByName::Version(_));
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);

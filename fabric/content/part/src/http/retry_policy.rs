@@ -1,6 +1,7 @@
-//! Decides whether the requests for one client are retried and hedged.
+//! Decides whether the upstream requests made for one client request are retried and hedged.
 //!
-//! The first request to the origin is neither, because the client would meet the same fault without the cache. Later requests are both.
+//! Until the origin has answered once, they are neither: the client would see the same failure without the cache, and the URL may be single-use.
+//! Later requests exist only because of the cache, so they are both retried and hedged.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -15,16 +16,18 @@ use tokio::time::Instant;
 
 use super::clock::WallClock;
 
-/// How long transient errors are retried before the status line.
+/// Maximum time for retrying transient errors while the client has not yet received a status line.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct RetryPolicy {
-    /// The number of times that the origin has answered the request, or may have answered it at a peer. Outages do not count.
+    /// The number of responses from the origin for this client request, not counting those that signal an outage.
+    /// A request to a peer counts as one until the peer reports that the origin did not answer.
     answers: AtomicU32,
-    /// Whether a peer has forwarded the request after the origin had answered it. That peer retries, so this node only hedges.
+    /// Whether this request comes from a peer for which the origin has already answered it once.
+    /// This node may then hedge, but leaves retries to that peer.
     pub(super) is_answered_elsewhere: bool,
-    /// The end of the pause that the origin has asked of this client.
+    /// The time at which the origin's last `Retry-After` for this client request expires.
     paused_until: Mutex<Option<Instant>>,
 }
 
@@ -38,17 +41,18 @@ impl RetryPolicy {
         self.answers.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Whether the origin has answered, so that the client would have its response without the cache. Transient errors are then retried.
+    /// Whether the origin has answered this client request at least once.
+    /// Later transient errors are then retried, because a client that went to the origin directly would not have seen them.
     pub(super) fn is_answered(&self) -> bool {
         self.answers.load(Ordering::Relaxed) > 0
     }
 
-    /// Notes the `Retry-After` with which the origin has refused a request for this client.
+    /// Starts a pause of the length that the origin gave in `Retry-After`.
     pub(super) fn note_pause(&self, pause: Duration) {
         *self.paused_until.lock() = Some(Instant::now() + pause);
     }
 
-    /// Whether the pause from the origin's `Retry-After` still lasts. The client's download is then neither hedged nor split.
+    /// Whether the pause from the origin's `Retry-After` still lasts. The download is then neither hedged nor split into parallel parts.
     pub(super) fn is_paused(&self) -> bool {
         self.paused_until.lock().is_some_and(|until| Instant::now() < until)
     }
@@ -59,10 +63,11 @@ impl RetryPolicy {
     }
 }
 
-/// Returns whether a further try may give a better response, and when.
+/// Returns whether to retry after `response`, and the delay from its `Retry-After` header, if any.
 pub(super) fn remedy_of_status(response: &Response, clock: WallClock) -> Remedy {
     match (response.status(), retry_after(response.headers(), clock.now())) {
-        // Do not retry a 429 without `Retry-After`, because the limit may last for hours. Docker Hub then answers a `HEAD`, but no `GET`.
+        // Do not retry a 429 without `Retry-After`, because the limit may last for hours.
+        // For example, Docker Hub keeps answering `HEAD` during its rate limit, but rejects every `GET`.
         (StatusCode::TOO_MANY_REQUESTS, None) => Remedy::GiveUp,
         (status, pause) if decision::is_unavailable(status) => Remedy::Retry(pause),
         _ => Remedy::GiveUp,

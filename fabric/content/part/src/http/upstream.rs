@@ -32,9 +32,10 @@ use super::request::ClientRequest;
 use crate::peer::purge_barrier::PurgeBarrier;
 use tunnel::{OutgoingRequest, Tunnel};
 
-/// How long a peer that answers pings may take for the header of its response. Each node above it may have to ask the origin first.
+/// Timeout for the response header of a peer that still answers pings.
+/// It is long because each node between that peer and the origin may have to revalidate with the origin first.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of holders that are asked for a response outside a distribution tree.
+/// Maximum number of holders (peers that have cached the URL) to try for a request that has no distribution tree.
 const MAX_HOLDERS: usize = 2;
 
 pub(super) struct Forwarder {
@@ -73,7 +74,7 @@ impl Forwarder {
         Box::pin(sources.open(need, &mut Retries::only_failover(), None, send)).await
     }
 
-    /// Sends a request to the source of one attempt.
+    /// Sends a request to the peer that `attempt` names, or toward the origin if it names none.
     pub(super) async fn send_attempt(
         &self,
         mut outgoing: OutgoingRequest<'_>,
@@ -85,8 +86,8 @@ impl Forwarder {
         outgoing.role = match attempt.peer {
             Some((_, PeerRole::Holder)) => Role::Holder,
             Some((_, PeerRole::Parent | PeerRole::Pooled { .. })) => Role::Parent,
-            // Bypass the cache of any gateway on the path to the origin. The arbiter does not know of that path, and may have made the
-            // gateway a child of this node. Its cache would then wait for this very request.
+            // Bypass the cache of any gateway (a peer through which this node reaches the origin). The arbiter that builds the distribution tree may
+            // have made the gateway a child of this node. The gateway's cache would then wait for this very request: a deadlock.
             None if self.sources(outgoing.request).is_tree() => Role::Relay,
             Some((_, PeerRole::Gateway)) | None => Role::Client,
         };
@@ -100,7 +101,7 @@ impl Forwarder {
         Ok(Fetched { attempt: Some(attempt), ..fetched })
     }
 
-    /// Returns the peers that the directory lists for the URL, the nearest first.
+    /// Returns up to [`MAX_HOLDERS`] live peers that have cached the URL according to the directory, the nearest first.
     pub(super) async fn holders(&self, request: &ClientRequest) -> Vec<NodeId> {
         if !may_use_peers(request) {
             return Vec::new();
@@ -116,7 +117,8 @@ impl Forwarder {
         Box::pin(Sources::ask_holders(self.content.routes()?, holders, send)).await
     }
 
-    /// Asks peers by name for the record that answers a `HEAD`: the owner of the first byte if the origin is pooled, or else the `holders`.
+    /// Requests a peer's cached record to answer a `HEAD`, by name (without revalidation at the peer).
+    /// Asks the peer that owns the file's first byte if the origin is pooled and there is such a peer. Otherwise asks `holders`.
     pub(super) async fn ask_for_record(
         &self,
         request: &ClientRequest,
@@ -131,7 +133,7 @@ impl Forwarder {
         Box::pin(Sources::ask_holders(routes, nodes, send)).await
     }
 
-    /// Sends the client's request to the origin as it came. No cache answers it.
+    /// Sends the client's request to the origin unchanged, bypassing the caches of all nodes.
     pub(super) async fn relay(&self, request: &ClientRequest, body: Body) -> Result<Fetched, UpstreamError> {
         let outgoing = OutgoingRequest::unchanged(request, Role::Relay);
         if !request.http.method.is_safe() || !body.is_end_stream() {
@@ -140,14 +142,15 @@ impl Forwarder {
         self.read_from_origin(outgoing).await
     }
 
-    /// Sends another request for the client's URL to the origin. No cache answers it.
+    /// Like [`Self::relay`], but with the given method and headers and without a body. Used for revalidations, for example.
     pub(super) async fn send(
         &self,
         request: &ClientRequest,
         method: Method,
         headers: HeaderMap,
     ) -> Result<Response, UpstreamError> {
-        // Take a fast path if no hedge is allowed, to avoid copying the headers. Most revalidations are a client's first request.
+        // Without hedging, send directly to avoid copying the headers. This is the common case: a revalidation is usually the first request to the
+        // origin for a client request, and that one is never hedged.
         if let Some(server) = &request.origin.server
             && !request.retry_policy.may_hedge()
         {
@@ -161,7 +164,8 @@ impl Forwarder {
         Ok(Box::pin(self.read_from_origin(outgoing)).await?.response)
     }
 
-    /// Sends a safe request without a body toward the origin. Hedges it, unless it is the client's first one.
+    /// Sends a safe, bodiless request toward the origin.
+    /// Hedges it only if it continues a download or the origin has already answered this client request once, because the URL may be single-use.
     async fn read_from_origin(&self, outgoing: OutgoingRequest<'_>) -> Result<Fetched, UpstreamError> {
         let OutgoingRequest { request, is_continuation, .. } = outgoing;
         let may_hedge = is_continuation || request.retry_policy.may_hedge();
@@ -170,7 +174,8 @@ impl Forwarder {
         let second = || async {
             let fetched = send().await.ok()?;
             let status = fetched.response.status();
-            // Ignore a failed hedge. Its token may have expired, while the first request can still complete the download.
+            // Ignore a failed hedge and keep waiting for the original request. That one may still succeed, even if the client's credentials expired
+            // before the hedge was sent.
             let has_failed =
                 decision::is_unavailable(status) || is_continuation && decision::is_refusal(status);
             (!has_failed).then_some(Ok(fetched))
@@ -178,7 +183,8 @@ impl Forwarder {
         Hedge::default().race(budget, send(), || (!request.retry_policy.is_paused()).then(second)).await
     }
 
-    /// Claims the download under both the URL key and the digest key, because other nodes may know only one of them.
+    /// Tells the arbiters of the digest key and of the URL key that this node is downloading the body.
+    /// Other nodes may know only one of the two keys, and can then find this download with either.
     pub(super) async fn claim_both(&self, request: &ClientRequest, digest: Sha256) {
         for name in request.origin.digest_name(Some(digest)).into_iter().chain([request.http.key.clone()]) {
             let demand = Demand { names: vec![name], ..Demand::default() };
@@ -194,7 +200,7 @@ impl Forwarder {
         digest.into_iter().chain([request.http.key.clone()]).collect()
     }
 
-    /// Returns the sources of a request, for all versions of its URL.
+    /// Returns the sources (peers or origin) for a request, whichever version its URL has. [`Sources::of_version`] narrows them to one version.
     pub(super) fn sources<'a>(&self, request: &'a ClientRequest) -> &'a Sources {
         request.sources.get_or_init(|| match &request.placement {
             Some(placement) => Sources::owners(placement.clone(), request.requester()),
@@ -204,7 +210,7 @@ impl Forwarder {
         })
     }
 
-    /// Returns the placement of a request. `None` if its origin is not pooled, or if no peer can help with it.
+    /// Returns the mapping from the requested file's slices to their owners. `None` if the origin is not pooled, or peers cannot serve the request.
     pub(super) fn placement(&self, request: &ClientRequest) -> Option<Placement> {
         let routes = self.content.routes()?;
         let http = &request.http;
@@ -221,7 +227,8 @@ impl Forwarder {
         Some(if http.fixes_range() { placement.anchored(request.first_byte()) } else { placement })
     }
 
-    /// Tells the owners to remove an object with a digest mismatch. They cannot detect it, because none of them sees all of its bytes.
+    /// Tells the owners of a pooled object's slices to remove it after a digest mismatch.
+    /// They cannot detect the mismatch themselves, because each sees only its own slices.
     pub(super) async fn discard_at_owners(&self, object: &Object) {
         if let Some(placement) = self.content.routes().and_then(|routes| routes.placement(&object.name)) {
             self.tunnel.discard(placement.peers().collect(), &object.name).await;
@@ -235,7 +242,7 @@ impl Forwarder {
             && self.records.may_collapse(&request.http)
     }
 
-    /// Returns the route of a request. `None` if no peer can help with it.
+    /// Returns the request's route through the distribution tree, or `None` if peers cannot serve the request.
     fn route(&self, request: &ClientRequest) -> Option<Route> {
         if !self.may_share(request) {
             return None;
@@ -283,7 +290,8 @@ impl Forwarder {
     ) -> Result<PeerResponse, UpstreamError> {
         let policy = &outgoing.request.retry_policy;
         let may_hedge = policy.may_hedge();
-        // Count the origin as having answered until the peer says otherwise, because no report comes if the peer dies or this is cancelled.
+        // Assume that the peer gets an answer from the origin, and undo that below if the peer reports otherwise.
+        // Counting only afterwards would miss the answer if the peer dies or this future is dropped.
         policy.note_answer();
         let answer = outgoing.send(&*self.tunnel, self.purges.required(), node, may_hedge, body).await?;
         if !answer.facts.is_answered {
@@ -300,7 +308,7 @@ impl Forwarder {
     ) -> bool {
         // Accept a gateway's report of an outage as final, because this node has no other path to the origin.
         let is_gateway = outgoing.role == Role::Client;
-        // Accept the owner's 503 as final: S3 throttles with 503, so asking another source would add load on S3 and cache a second copy.
+        // Accept a 503 from the slice's owner as final. S3 throttles with 503, so another source would add load on S3 and cache the slice twice.
         let is_throttled = outgoing.owner.is_some() && response.status() == StatusCode::SERVICE_UNAVAILABLE;
         let lacks =
             matches!(response.status().as_u16(), 502..=504 | 520..=530) && !is_gateway && !is_throttled
@@ -309,7 +317,7 @@ impl Forwarder {
             && outcome::is_unconfirmed(response.headers())
             && !facts.is_by_name()
             && self.knows_better(outgoing.request, response.headers(), facts.freshness);
-        // Reject a page whose links the peer may have rewritten, so that they are not rewritten twice. Such a page has no `Content-Length`.
+        // Reject a page whose links the peer may have rewritten, so that they are not rewritten twice. Rewriting removes `Content-Length`.
         let http = &outgoing.request.http;
         let may_be_rewritten = facts.may_be_rewritten
             && response.status() == StatusCode::OK
@@ -318,7 +326,8 @@ impl Forwarder {
         !(lacks || may_be_outdated || may_be_rewritten)
     }
 
-    /// Whether a write, a refusal or a list that has passed this node may contradict a response from a peer's cache.
+    /// Whether this node has evidence that a response from a peer's cache may be outdated: it has seen a write to the URL, the origin's refusal of
+    /// the URL, or a bucket listing with another version of the file.
     fn knows_better(
         &self,
         request: &ClientRequest,
@@ -333,7 +342,7 @@ impl Forwarder {
             || listed == Listed::Other
     }
 
-    /// Sends a request to the origin, or to a peer that has the origin.
+    /// Sends a request to the origin: directly if the origin is configured on this node, and otherwise through a peer on which it is.
     async fn toward_origin(
         &self,
         outgoing: OutgoingRequest<'_>,
@@ -394,7 +403,8 @@ async fn exchange(
     Ok(response)
 }
 
-/// Ends an outage if the origin has served a request. A refusal does not count, because a registry still sends 401 during a rate limit.
+/// Marks the origin's outage as over if `status` is 2xx or 3xx.
+/// A refusal such as 401 does not count, because a registry keeps sending 401 while its rate limit blocks all downloads.
 fn end_outage(request: &ClientRequest, status: StatusCode) {
     if status.is_success() || status.is_redirection() {
         request.origin.state.outage.end();

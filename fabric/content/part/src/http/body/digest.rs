@@ -16,7 +16,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use crate::http::cache::Cache;
 use crate::http::origins::HttpOrigin;
 
-/// Verifies a body. If its digest matches, other URLs with that digest may use it. After a mismatch it is removed from the cache.
+/// Verifies the SHA-256 digest of a body. On a match, other URLs with that digest may be served from this body.
+/// On a mismatch, the body is removed from the cache.
 pub(super) struct BodyVerifier {
     cache: Arc<Cache>,
     origin: Arc<HttpOrigin>,
@@ -88,7 +89,7 @@ impl Verifier for BodyVerifier {
     }
 }
 
-/// The check that all readers and transfers of an object feed. Each chunk is hashed once, in order.
+/// The running SHA-256 hash of one object, shared by all its readers and transfers. Each chunk is hashed once, in order.
 #[derive(Default)]
 struct DigestCheck {
     /// Locked while a chunk is hashed.
@@ -100,13 +101,14 @@ struct DigestCheck {
 /// The result of a digest check. It holds the check's lock, so other readers wait until the caller has acted on it.
 struct Verdict {
     is_wrong: bool,
-    /// Whether this call has completed the check. Only that caller updates the cache, so that it happens once.
+    /// Whether this call to [`DigestCheck::feed`] completed the hash. Only that caller updates the cache, so that the update happens once.
     is_new: bool,
     _lock: OwnedMutexGuard<Option<Check>>,
 }
 
 impl DigestCheck {
-    /// Hashes chunk `index` of `chunks`, if it is the next in order. Only the call for the last chunk waits for the hash and returns a verdict.
+    /// Hashes `data` if chunk `index` is the next in order. `chunks` is the number of chunks in the object.
+    /// Only a call for the last chunk waits for the hash and returns a verdict.
     async fn feed(&self, wanted: Sha256, index: u64, chunks: u64, data: &Bytes) -> Option<Verdict> {
         let is_last = index + 1 == chunks;
         let is_next = || self.next.load(Ordering::Relaxed) == index;

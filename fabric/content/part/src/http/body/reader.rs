@@ -1,4 +1,5 @@
-//! Reads the selected bytes through the read engine into a response body. Each function that hands out a body takes a [`Permission`].
+//! Builds a response body from the byte range that a request selects, using the read engine.
+//! Each public function that returns a body takes a [`Permission`], so that no bytes are served without authorization.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -51,7 +52,7 @@ impl BodyReader {
             stripe: slices::stripe(request, selection),
             intent: match selection.is_range {
                 false => Intent::Whole,
-                // Never treat a request for a stripe as a seek, because only the download of a whole object requests stripes.
+                // Never treat a request for a stripe as a seek. A peer requests stripes only while it downloads the whole object.
                 true if selection.may_be_seek() && request.caller.stripe().is_none() => Intent::Seek,
                 true => Intent::Range,
             },
@@ -63,8 +64,8 @@ impl BodyReader {
         Self { source, engine: read::Reader::new(&cache.content, resolved) }
     }
 
-    /// Returns the body with the permitted bytes, and the source of the first ones. These are read now, so that a failure can still
-    /// become a response.
+    /// Returns a body with the range that `permission` covers, and the source of its first bytes.
+    /// Those bytes are read before the status line is sent, so that a failure can still change the status.
     pub(crate) async fn read(
         cache: &Arc<Cache>,
         request: &Arc<ClientRequest>,
@@ -86,7 +87,7 @@ impl BodyReader {
         Ok((from, reader.body(Some(delivery::deliver(request, from, first)))))
     }
 
-    /// Starts to cache a response that has exactly the selected bytes. The client gets them only through [`Self::release`].
+    /// Starts to cache `fetched`, whose body must cover the range of `selection`. The client gets the bytes only through [`Self::release`].
     pub(crate) fn follow(
         cache: &Arc<Cache>,
         request: &Arc<ClientRequest>,
@@ -99,7 +100,8 @@ impl BodyReader {
         reader
     }
 
-    /// Returns the body of a reader that [follows](Self::follow) a response. `has_gaps` says that the response lacks some of the bytes.
+    /// Returns the client's body from a reader that [`Self::follow`] created.
+    /// `has_gaps` is `true` if the upstream response lacks some of the selected bytes, as when a peer sends only a stripe or a slice.
     pub(crate) async fn release(
         mut self,
         permission: &Permission,
@@ -110,9 +112,10 @@ impl BodyReader {
         Ok(self.body(None))
     }
 
-    /// Requests the missing bytes before the status line is sent, so that a failure can still become a proper response.
+    /// Requests the missing bytes before the status line is sent, so that a failure can still change the status.
     ///
-    /// `has_gaps` says that bytes may be missing. For a pooled body it covers the first slice, and later slices are always checked.
+    /// `has_gaps` is `true` if bytes may be missing. For a pooled origin it describes only the first slice, so a range that spans several slices is
+    /// treated as if it had gaps.
     async fn secure(&mut self, has_gaps: bool) -> Result<(), ReadError> {
         let RangeFetcher { request, selection, .. } = &*self.source;
         let is_complete = !has_gaps && slices::first(request, selection) == selection.range;
@@ -122,8 +125,8 @@ impl BodyReader {
         Box::pin(self.engine.secure()).await
     }
 
-    /// Returns the body, which begins with the bytes that were read `first`. An error aborts the connection, so that the client cannot
-    /// mistake a truncated body for a complete one.
+    /// Returns the response body: `first`, if those bytes were read already, and then the rest of the range.
+    /// A read error aborts the connection, so that the client cannot mistake a truncated body for a complete one.
     fn body(self, first: Option<Bytes>) -> Body {
         self.source.is_authorized.store(true, Ordering::Relaxed);
         let rest = stream::try_unfold(self, async |mut reader| {

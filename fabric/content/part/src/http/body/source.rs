@@ -24,12 +24,12 @@ use crate::http::request::ClientRequest;
 use crate::http::slices;
 use crate::http::upstream::tunnel::OutgoingRequest;
 
-/// The read engine's [`Upstream`] for one client: the selected bytes, and the request with which the missing ones are fetched.
+/// The read engine's [`Upstream`] for one client request. It fetches the missing parts of `selection` by resending `request`.
 pub(super) struct RangeFetcher {
     pub(super) cache: Arc<Cache>,
     pub(super) request: Arc<ClientRequest>,
     pub(super) selection: Selection,
-    /// Whether the client may get the bytes. Until then they may be outdated, so the download does not outlive its readers.
+    /// Set once the client has permission to read the body. Until then the version may be outdated, so its download stops with the last reader.
     pub(super) is_authorized: AtomicBool,
     /// The sources of this version of the body, set at the first miss.
     pub(super) sources: OnceLock<Sources>,
@@ -88,7 +88,8 @@ impl Upstream for RangeFetcher {
 
 impl Parts for RangeFetcher {
     fn are_useful(&self) -> bool {
-        // Do not fetch a range in parallel parts, because its client may leave at any byte. Blobs are exempt: clients need all of a blob.
+        // Do not split a range request into parallel parts, because the client may disconnect early and the parts would be wasted.
+        // A blob (a URL with a digest in its path) is split anyway, because clients need all of a blob.
         let may_leave = self.selection.is_range && self.request.http.digest().is_none();
         !may_leave
             && !self.request.retry_policy.is_paused()
@@ -111,20 +112,23 @@ impl Parts for RangeFetcher {
 }
 
 impl RangeFetcher {
-    /// Sends the client's request with `range` in its `Range` header. Falls back to the unchanged request if the origin accepts no other range.
+    /// Sends the client's request with `range` in its `Range` header.
+    /// Sends it unchanged instead if the header cannot be changed (it may be signed), or if the origin rejects the changed request.
     async fn request_range(
         &self,
         range: Range<u64>,
         attempt: Attempt,
     ) -> Result<Run, AttemptError<ReadError>> {
         let http = &self.request.http;
-        // Add no `Range` for a whole stripe. A parent may still be waiting for its own response, and collapses only equal requests.
+        // Add no `Range` header when requesting a whole stripe. The parent in the distribution tree may still be waiting for its own upstream
+        // response, and can collapse this request into that one only if their ranges are equal.
         let is_whole_stripe = fields::range(&http.headers).is_none()
             && attempt.stripe.is_some_and(|stripe| range == (stripe.next(0)..self.selection.range.end));
         let mut narrows = !http.fixes_range() && !is_whole_stripe;
         let mut fetched = self.send(&self.headers(&range, narrows), &attempt).await?;
         if narrows && matches!(fetched.response.status().as_u16(), 400 | 403 | 416 | 501) {
-            // Fail over instead of sending the unchanged request to an owner, which would return only the first slice of the client's range.
+            // Fail over instead of sending the unchanged request to the slice's owner. It would return only the first slice of the client's original
+            // range, which may not contain `range`.
             if attempt.owner().is_some() {
                 return Err(refusal(fetched.response.status(), Remedy::FailOver(Fault::Lacking)));
             }
@@ -143,7 +147,7 @@ impl RangeFetcher {
         Ok(run)
     }
 
-    /// Sends a request for more bytes of this version. It names the version, so that a peer can serve them without revalidating.
+    /// Requests more bytes of the selected version. The request names that version, so that a peer can serve it without revalidating.
     async fn send(&self, headers: &HeaderMap, attempt: &Attempt) -> Result<Fetched, AttemptError<ReadError>> {
         let by_name = ByName::Version(self.selection.record.body.version());
         let outgoing = OutgoingRequest {
@@ -167,7 +171,7 @@ impl RangeFetcher {
         if decision::is_unavailable(head.status) {
             let origin = &self.request.origin;
             let limit = RateLimit::of(head.status, head.headers, origin.clock.now());
-            // Record the rate limit here too, because a node without the origin sees it only in a peer's response.
+            // Record the rate limit here, because a node that reaches the origin only through a peer sees the limit only in that peer's response.
             if let Some(limit) = limit {
                 origin.state.last_rate_limit.note(limit);
             }
@@ -191,7 +195,7 @@ impl RangeFetcher {
         }
     }
 
-    /// Returns the client's headers, with `range` in place of its own if the request `narrows`.
+    /// Returns a copy of the client's headers. If `narrows` is `true`, the `Range` header is set to `range`.
     fn headers(&self, range: &Range<u64>, narrows: bool) -> HeaderMap {
         let mut headers = self.request.http.headers.clone();
         if narrows && let Ok(range) = headers::Range::bytes(range.clone()) {
@@ -200,7 +204,7 @@ impl RangeFetcher {
         headers
     }
 
-    /// Returns the byte range in a response, or `None` unless it has bytes of the selected version.
+    /// Returns the byte range that a response carries, or `None` if it carries no bytes of the selected version.
     fn bytes_in(&self, fetched: &Fetched) -> Option<Range<u64>> {
         let part = Part::of(fetched.response.status(), fetched.response.headers()).ok()?;
         (part.body == self.selection.record.body).then_some(part.range)
@@ -212,7 +216,8 @@ impl RangeFetcher {
         let has_ranges = response.status() == StatusCode::PARTIAL_CONTENT
             || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
         let mut attempt = attempt.unwrap_or_default();
-        // Move the attempt to the sources of this version, because the request may have used the distribution tree of another one.
+        // Move the attempt to the selected version's sources. The request may have been routed before the version was known, through the distribution
+        // tree of another version.
         if self.request.sources.get().is_some() {
             attempt.continue_in(self.sources(rest.start));
         }

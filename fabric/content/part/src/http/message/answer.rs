@@ -8,7 +8,7 @@ use super::fetched::PeerFacts;
 
 pub(crate) type Answer = Result<CacheResponse, UpstreamError>;
 
-/// The response to a request, and how it came about.
+/// A response with its cache outcome, such as hit or miss, and the metadata to add if it goes to a peer.
 pub(crate) struct CacheResponse {
     pub(crate) outcome: Outcome,
     pub(crate) response: Response,

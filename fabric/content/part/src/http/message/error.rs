@@ -10,7 +10,7 @@ use node_part::BoxError;
 
 use crate::reply::with_causes;
 
-/// A request that got no response from the origin.
+/// The reason why a request got no response from the origin.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UpstreamError {
     #[error("the origin does not answer: {}", with_causes(.0.as_ref()))]
@@ -27,7 +27,8 @@ pub(crate) enum UpstreamError {
     Login(&'static str),
     #[error("the node cannot log in to the registry: it answers {0}")]
     LoginUnavailable(StatusCode),
-    /// A request failed after a redirect to a host that no setting lists. The client gets the redirect, because it may reach that host.
+    /// The origin redirected to a host that the configuration does not list, and this node's request to that host failed.
+    /// The client gets the redirect instead of an error, because the client may be able to reach that host itself.
     #[error("{error}")]
     Redirect { status: StatusCode, headers: Box<HeaderMap>, error: Box<Self> },
 }
@@ -42,7 +43,7 @@ impl UpstreamError {
         }
     }
 
-    /// Returns the response for a client that the cache cannot serve either.
+    /// Converts the error into the client's response. Used when no cached response can be served instead.
     pub(crate) fn into_response(self) -> Response {
         match self {
             Self::Redirect { status, headers, .. } => (status, *headers).into_response(),

@@ -1,4 +1,4 @@
-//! The body of a response, as a transfer reads it into chunks.
+//! Adapts the body of an upstream response to [`ByteStream`], from which the read engine fills its chunks.
 //!
 //! A peer's body over TCP is decrypted straight into the chunk, to save a copy. Other users of the response see an ordinary [`Body`].
 
@@ -23,11 +23,12 @@ pub(crate) enum Feed {
     Peer { reply: Box<TcpReply>, _body: Body },
 }
 
-/// The extension of a response whose body comes over TCP. The body or a [`Feed`] takes the reply, whichever is read first.
+/// A response extension that points to a peer's unread TCP reply.
+/// Either the response's [`Body`] takes the reply when it is first polled, or [`Feed::of`] takes it before that.
 #[derive(Clone)]
 struct Unread(std::sync::Weak<Mutex<Option<TcpReply>>>);
 
-/// Gives a response the rest of a peer's reply as its body.
+/// Sets the unread remainder of a peer's TCP reply as the body of `response`.
 pub(crate) fn attach(response: &mut Response, reply: TcpReply) {
     let unread = Arc::new(Mutex::new(Some(reply)));
     response.extensions_mut().insert(Unread(Arc::downgrade(&unread)));
@@ -82,7 +83,7 @@ impl ByteStream for Feed {
     }
 }
 
-/// Waits until `rest` has bytes, and returns their number.
+/// Reads from `body` until `rest` is not empty, and returns the length of `rest`. Returns `None` if the body ends or fails.
 async fn refill(body: &mut BodyDataStream, rest: &mut Bytes) -> Option<usize> {
     while rest.is_empty() {
         *rest = body.next().await?.ok()?;

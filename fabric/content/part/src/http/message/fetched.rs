@@ -1,4 +1,4 @@
-//! Responses with the facts that no HTTP header carries.
+//! Upstream responses, with the metadata that their HTTP headers do not carry.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -11,7 +11,7 @@ use fabric_web::evidence::{Evidence, Sender};
 use fabric_web::{Freshness, Record};
 use naming::NodeId;
 
-/// A response between two nodes.
+/// A response that one node sends to another.
 pub(crate) struct PeerResponse {
     pub(crate) response: Response,
     pub(crate) facts: PeerFacts,
@@ -22,14 +22,14 @@ pub(crate) struct PeerResponse {
 pub(crate) struct PeerFacts {
     /// Set if the body has only this stripe of the bytes that the headers describe.
     pub(crate) stripe: Option<Stripe>,
-    /// The byte at which the body will break off, because a holder has only the start of the range.
+    /// The offset at which the body will end early, if the sender has cached only the start of the range and may not fetch the rest.
     pub(crate) cached_end: Option<u64>,
-    /// The lifetime that is left, if the response comes from the sender's cache.
+    /// The remaining freshness lifetime, if the response comes from the sender's cache.
     pub(crate) freshness: Option<Freshness>,
     pub(crate) kind: ResponseKind,
     /// Whether the links in a page may have been rewritten already to point to a node.
     pub(crate) may_be_rewritten: bool,
-    /// Whether the sender got a response from the origin for this request. One that signals an outage does not count.
+    /// Whether the sender got a response from the origin for this request. A response that signals an outage, such as 503, does not count.
     pub(crate) is_answered: bool,
 }
 
@@ -42,16 +42,16 @@ impl PeerFacts {
 /// The meaning of a peer's response.
 #[derive(Clone, Default)]
 pub(crate) enum ResponseKind {
-    /// It is the response for the client.
+    /// An ordinary HTTP response to the client's request.
     #[default]
     Http,
-    /// It has the body of the sender's record, sent without revalidation. The receiver must check that the client may read it.
+    /// The body of this cached record, which the sender has not revalidated. The receiver must check that its client may read it.
     ByName(Arc<Record>),
-    /// It only tells the receiver to go to the origin itself.
+    /// A response without content that tells the receiver to send the request to the origin itself.
     FetchDirectly,
 }
 
-/// A copy of the head of a [`Fetched`], for use after its body has been taken.
+/// A copy of the status, headers and sender of a [`Fetched`], for use after the response has been consumed.
 pub(crate) struct Head {
     status: StatusCode,
     pub(crate) headers: HeaderMap,
@@ -59,7 +59,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Like [`Fetched::evidence`].
+    /// Returns the status and headers as [`Evidence`] about the cached record. `requested` is a time before the request was sent.
     pub(crate) fn evidence(&self, requested: SystemTime) -> Evidence<'_> {
         Evidence { status: self.status, headers: &self.headers, sender: self.sender, requested }
     }
@@ -70,7 +70,7 @@ pub(crate) struct Fetched {
     pub(crate) response: Response,
     pub(crate) from: FetchedFrom,
     pub(crate) facts: PeerFacts,
-    /// The attempt that has got the response, if [`Sources`](fabric_content::sources::Sources) has chosen the sender.
+    /// The attempt that produced this response. `None` if the request was not routed by [`Sources`](fabric_content::sources::Sources).
     pub(crate) attempt: Option<Attempt>,
 }
 

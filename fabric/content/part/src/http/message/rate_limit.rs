@@ -4,7 +4,7 @@ use fabric_web::rate_limit::RateLimit;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The last rate limit that this node has met at one origin.
+/// The most recent rate limit that one origin has imposed, with the time at which this node saw it.
 #[derive(Default)]
 pub(crate) struct LastRateLimit(Mutex<Option<(Instant, RateLimit)>>);
 

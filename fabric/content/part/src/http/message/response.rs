@@ -12,8 +12,9 @@ use http_body_util::BodyExt as _;
 use node_budget::guarded;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Maximum length of an unwanted body that is drained so that its connection can be reused. [`DISCARD`] limits the time for that.
+/// Maximum length of an unwanted body that is drained so that its connection can be reused.
 const MAX_DISCARDED: usize = 64 << 10;
+/// Maximum time spent draining an unwanted body.
 const DISCARD: Duration = Duration::from_millis(100);
 
 pub(crate) fn respond(status: StatusCode, headers: HeaderMap, body: Body) -> Response {
@@ -31,7 +32,8 @@ pub(crate) async fn discard(response: Response) -> HeaderMap {
     head.headers
 }
 
-/// Returns the whole body of a response, unless it exceeds `limit`, is late or fails. The response keeps its body in any case.
+/// Reads the whole body into memory and returns it. Returns `None` if it exceeds `limit` bytes, takes longer than `within`, or fails.
+/// In either case, the body of `response` can still be read from its start.
 pub(crate) async fn buffer(response: &mut Response, limit: usize, within: Duration) -> Option<Bytes> {
     let deadline = Instant::now() + within;
     let (mut rest, mut start, mut failure) =
@@ -62,7 +64,7 @@ pub(crate) fn holding(body: Body, guard: impl Send + 'static) -> Body {
     }))
 }
 
-/// Returns a body that holds its buffers' `memory` until both it and all its frames are dropped.
+/// Returns a body that keeps the reservation `memory` until the body and all frames read from it have been dropped.
 pub(crate) fn counted(body: Body, memory: impl Send + Sync + 'static) -> Body {
     let memory = Arc::new(memory);
     Body::new(body.map_frame(move |frame| frame.map_data(|data| guarded(data, Arc::clone(&memory)))))

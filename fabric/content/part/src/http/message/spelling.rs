@@ -1,7 +1,7 @@
 //! Preserves the case of header names over HTTP/1.1, because Azure's SDKs take metadata keys from them.
 //!
-//! hyper has the spelling in an extension whose type is private. Records and peers need it as text, so it travels as the list in the
-//! header [`SPELLING`]. To convert between the two, hyper writes or parses a request in memory.
+//! hyper stores the original case in an extension whose type is private. Records and peers need it as text, so it is carried as a comma-separated
+//! list of names in the header [`SPELLING`]. To convert between extension and list, hyper writes or parses a dummy request in memory.
 
 use std::future::pending;
 use std::sync::LazyLock;
@@ -17,17 +17,17 @@ use quick_cache::sync::Cache;
 use tokio::io::{self, AsyncReadExt as _};
 use tokio::sync::mpsc;
 
-/// Maximum length of a list of names. Azure allows 8 KiB of metadata.
+/// Maximum length of a list of header names. It leaves room for the 8 KiB of metadata that Azure allows.
 const MAX_LIST_BYTES: usize = 16 << 10;
-/// Maximum number of lists whose extension is kept. Most responses of an origin have the same list.
+/// Maximum number of entries in the cache of parsed lists. Few are needed, because most responses of an origin have the same list.
 const MAX_PARSED: usize = 256;
 
-/// The extensions of a message that hyper has parsed. They have the spelling of its header names.
+/// The extensions of a message that hyper has parsed. One of them stores the original case of the message's header names.
 #[derive(Clone, Default)]
 pub(crate) struct Spelling(pub(crate) Extensions);
 
 impl Spelling {
-    /// Returns those names of `headers` that had capital letters, with commas between them. Returns `None` if there are none.
+    /// Returns a comma-separated list of the names in `headers` that had capital letters, in their original case. `None` if there are none.
     pub(crate) async fn into_list(self, headers: &HeaderMap) -> Option<HeaderValue> {
         let mut request = Request::new(Body::empty());
         *request.headers_mut() =
@@ -91,7 +91,7 @@ pub(crate) async fn record(response: &mut Response) {
     }
 }
 
-/// Removes the header [`SPELLING`] from the response for a client, and lets hyper write the names as it says.
+/// Removes the header [`SPELLING`] from a client's response, and makes hyper write the header names in the case that it lists.
 pub(crate) async fn restore(response: &mut Response) {
     if let Some(list) = response.headers_mut().remove(SPELLING) {
         response.extensions_mut().extend(Spelling::from_list(list.as_bytes()).await.0);

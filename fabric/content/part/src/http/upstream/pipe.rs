@@ -1,9 +1,9 @@
-//! Two bodies on one QUIC stream, one in each direction.
+//! Carries a request body and its response body on one QUIC stream, one in each direction.
 //!
-//! A body is read as slowly as its client likes. Streams that stand still would use up the window of their QUIC connection, and stop the
-//! directory's messages. So the receiver always empties the stream, and the sender waits for credit instead.
+//! A client may read a body arbitrarily slowly. Stalled streams would use up the flow control window of their QUIC connection, and block the
+//! directory messages that share it. So the receiver always drains the stream, and the sender waits for credit from the receiver instead.
 //!
-//! A chunk of the stream has bytes of the body. An empty chunk says that the next one is a signal: [`CREDIT`] or [`END`].
+//! A chunk on the stream normally carries body bytes. An empty chunk announces that the next chunk is a signal: [`CREDIT`] or [`END`].
 
 use std::pin::pin;
 use std::time::Duration;
@@ -23,11 +23,11 @@ use crate::http::message::error::UpstreamError;
 
 /// Maximum length of a chunk on the stream.
 const STEP: usize = 256 << 10;
-/// Maximum memory that a pipe with the wide window holds while nobody reads its body.
+/// Maximum number of bytes that a pipe with [`Window::WIDE`] buffers while nobody reads its incoming body.
 const PIPE_BYTES: u64 = (Window::WIDE.bytes + STEP) as u64;
-/// Maximum number of pipes in each direction while the memory budget is used up.
+/// Number of pipes that may still run when the memory budget is exhausted. Requests to peers and uploads from peers each get this many.
 pub(crate) const LANE_SLOTS: usize = 4;
-/// How long an upload waits for the memory of its pipe. Most clients give up after a minute.
+/// Maximum time that an upload waits to reserve memory for its pipe. It is below the one-minute timeout of most clients.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(50);
 const CREDIT: &[u8] = b"c";
 const END: &[u8] = b"e";
@@ -35,15 +35,15 @@ const END: &[u8] = b"e";
 /// The flow control window of a pipe. Both ends must use the same one, because a credit carries no length.
 #[derive(Clone, Copy)]
 pub(crate) struct Window {
-    /// Bytes that may be sent and not read yet.
+    /// Maximum number of bytes that have been sent, but not yet consumed by the reader at the other end.
     bytes: usize,
-    /// The longest chunk of a body, and the bytes that one credit allows.
+    /// Maximum length of a body chunk. Each credit lets the sender send this many more bytes.
     step: usize,
 }
 
 impl Window {
     const WIDE: Self = Self { bytes: 12 * STEP, step: STEP };
-    /// A window that fits into a connection's own buffers, and so needs no reservation. Each piece takes a round trip.
+    /// A window small enough for a connection's own buffers, so it needs no memory reservation. It is slow: each chunk takes a round trip.
     const NARROW: Self = Self { bytes: PIECE_BYTES, step: PIECE_BYTES };
 
     pub(crate) fn new(is_narrow: bool) -> Self {
@@ -51,7 +51,7 @@ impl Window {
     }
 }
 
-/// The role of one end of the stream. The exchange ends with the reply, even if the request's body is incomplete.
+/// Whether this end of the stream sends the request or the reply. The exchange ends with the reply, even if the request body is incomplete.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
     Asks,
@@ -68,7 +68,7 @@ pub(crate) struct Pipe {
 }
 
 impl Pipe {
-    /// Returns the pipe and the incoming body. The body comes while the pipe [runs](Self::run).
+    /// Returns the pipe and the incoming body. The body receives data only while [`Self::run`] is polled.
     pub(crate) fn new(sender: ChunkSender, receiver: ChunkReceiver) -> (Self, Body) {
         let ((incoming, chunks), (lengths, read)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let body = stream::try_unfold((chunks, lengths), async |(mut chunks, lengths)| {
@@ -80,7 +80,7 @@ impl Pipe {
         (Self { sender, receiver, incoming, read }, Body::from_stream(body))
     }
 
-    /// Moves both bodies. A failure at either end resets the stream.
+    /// Sends `outgoing` and receives the incoming body until the reply is complete. A failure at either end resets the stream.
     pub(crate) async fn run(
         mut self,
         outgoing: impl Stream<Item = Result<Bytes, axum::Error>>,
@@ -92,7 +92,7 @@ impl Pipe {
         let mut outgoing = pin!(outgoing.enumerate().flat_map(chunks));
         let (mut under_way, mut owed, mut is_sending, mut is_signal) = (0_usize, 0, true, false);
         loop {
-            // Ignore send errors and keep receiving: the receiving half either still has the rest of the reply, or fails too.
+            // Ignore send errors and keep receiving. The rest of the reply may still arrive, and a broken stream also fails the next receive.
             tokio::select! {
                 chunk = self.receiver.next() => match chunk?.ok_or(StreamError::CutOff)? {
                     chunk if !std::mem::replace(&mut is_signal, chunk.is_empty()) => {
@@ -140,18 +140,18 @@ impl Pipe {
     }
 }
 
-/// Returns the bytes of the budget that a pipe needs for the body with these headers.
+/// Returns the number of bytes to reserve in the memory budget for a pipe that carries the body with these headers.
 pub(crate) fn memory_for(headers: &HeaderMap) -> u64 {
     let length = headers.typed_get().map_or(u64::MAX, |ContentLength(length)| length);
     if length > PIECE_BYTES as u64 { length.min(PIPE_BYTES) } else { 0 }
 }
 
-/// Waits for the memory of an upload's pipe.
+/// Reserves `bytes` of memory for an upload's pipe. Fails if they are not available within [`UPLOAD_TIMEOUT`].
 pub(crate) async fn reserve(lane: &Lane, bytes: u64) -> Result<Permit, UpstreamError> {
     timeout(UPLOAD_TIMEOUT, lane.acquire(bytes)).await.or(Err(UpstreamError::NoMemory))
 }
 
-/// Sends a body over TCP, where the kernel does the flow control. Ends early if the peer leaves.
+/// Sends a body over TCP, which needs no credits because the kernel does the flow control. Returns early if the peer disconnects.
 pub(crate) async fn send_over_tcp(
     mut sender: ChunkSender,
     body: impl Stream<Item = Result<Bytes, axum::Error>>,

@@ -1,6 +1,6 @@
-//! The [`Tunnel`] over the streams of the fabric.
+//! Implements [`Tunnel`] on the TCP and QUIC connections between nodes.
 //!
-//! A request without a body that is safe to repeat uses TCP. All others, and those for a peer that TCP does not reach, use a [`Pipe`] on QUIC.
+//! A request with a safe method and no body uses TCP, if the peer is reachable over TCP. All other requests use a [`Pipe`] on QUIC.
 
 use std::sync::Arc;
 
@@ -78,8 +78,8 @@ impl FabricStreams {
         if let Some(reply) = neighbours.request_over_tcp(node, &WEB, &header).await.map_err(failed)? {
             return receive(reply, &header).await.map_err(failed);
         }
-        // Reserve memory only once the length is known, because waiting for the maximum would delay short responses. If it does not fit,
-        // repeat the request with the narrow window, which needs no reservation.
+        // Reserve memory only once the response's length is known, because waiting for the largest possible amount would delay short responses.
+        // If the memory is not available, repeat the request with the narrow window, which needs no reservation.
         let exchanged = exchange(header.clone(), body).await?;
         let has_body = method != Method::HEAD && exchanged.response.status() != StatusCode::NOT_MODIFIED;
         let bytes = if has_body { pipe::memory_for(exchanged.response.headers()) } else { 0 };

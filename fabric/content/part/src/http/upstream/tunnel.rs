@@ -1,7 +1,8 @@
 //! Requests and replies between nodes, each on a stream of the fabric: first a header, then the body.
 //!
-//! Bodies of HTTP origins leave a node only this way. The request is the client's own, with its credentials. The node with the cached body
-//! revalidates it, unless it may send the body [by name](fabric_web::proof::for_peer).
+//! This is the only way in which a node sends a body from an HTTP origin to another node. The forwarded request is the client's, including its
+//! credentials. The node that has cached the body revalidates it with those credentials, unless it may send the body [by
+//! name](fabric_web::proof::for_peer), which means without revalidation.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ pub(crate) const WEB: Streams = Streams::new(19, "content-web").concurrent(4096)
 
 /// Carries requests to other nodes.
 pub(crate) trait Tunnel: Send + Sync {
-    /// Sends a request, which `header` encodes. Returns the response before its body has come.
+    /// Sends a request to `node`. `header` is the wire form of `request`. Returns as soon as the response header has arrived.
     fn exchange<'a>(
         &'a self,
         node: NodeId,
@@ -39,11 +40,13 @@ pub(crate) trait Tunnel: Send + Sync {
     ) -> BoxFuture<'a, Result<PeerResponse, UpstreamError>>;
     /// Tells `nodes` to remove an object from their caches.
     fn discard<'a>(&'a self, nodes: Vec<NodeId>, object: &'a Name) -> BoxFuture<'a, ()>;
-    /// Returns `true` if an upgrade explains a failed request to `node`. It then pauses first, so that the caller can retry at once.
+    /// Returns `true` if `node` is being upgraded, which explains a failed request to it.
+    /// In that case this sleeps briefly before it returns, so the caller can retry without a delay of its own.
     fn awaits_upgrade(&self, node: NodeId) -> BoxFuture<'_, bool>;
 }
 
-/// The header of a request. [`ClientRequest`] and [`PeerRequest`](crate::http::caller::PeerRequest) describe the fields.
+/// The wire header of a request to a peer.
+/// Most fields without a comment mirror those of [`ClientRequest`] and [`PeerRequest`](crate::http::caller::PeerRequest).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RequestHeader {
     #[prost(string, tag = "1")]
@@ -77,16 +80,16 @@ pub(crate) struct RequestHeader {
     /// Whether the sender holds back the request body until it gets `100 Continue`.
     #[prost(bool, tag = "14")]
     pub(crate) expects_continue: bool,
-    /// The index of the only stripe that the sender wants.
+    /// The index of the stripe that the sender wants. Absent if it wants all chunks.
     #[prost(uint32, optional, tag = "15")]
     pub(crate) stripe: Option<u32>,
     /// The nodes that have forwarded the request, except for the sender, which the receiver adds.
     #[prost(uint64, repeated, tag = "16")]
     pub(crate) hops: Vec<u64>,
-    /// Whether the pipe has the narrow [window](super::pipe::Window).
+    /// Whether both ends of the pipe use the narrow flow control [window](super::pipe::Window), which needs no memory reservation.
     #[prost(bool, tag = "17")]
     pub(crate) is_narrow: bool,
-    // Do not reuse tag 18.
+    // Tag 18 belonged to a removed field. Do not reuse it, because older nodes would misread it.
     /// The [list](crate::http::message::spelling) of the header names with capital letters.
     #[prost(bytes = "vec", tag = "19")]
     pub(crate) spelling: Vec<u8>,
@@ -95,10 +98,10 @@ pub(crate) struct RequestHeader {
     pub(crate) by_name: Option<Vec<u8>>,
     #[prost(bool, tag = "21")]
     pub(crate) can_fetch_directly: bool,
-    /// The [owner](fabric_content::pool) of the first byte. It is 0 unless the origin is pooled.
+    /// The id of the node that [owns](fabric_content::pool) the slice with the first requested byte. It is 0 unless the origin is pooled.
     #[prost(uint64, tag = "22")]
     pub(crate) owner: u64,
-    /// The number of the last [purge](crate::peer::purge_barrier) that the receiver must have executed.
+    /// The sequence number of the latest [purge](crate::peer::purge_barrier) that the receiver must have executed before its cache may answer.
     #[prost(uint64, tag = "23")]
     pub(crate) last_purge: u64,
     #[prost(bool, tag = "24")]
@@ -106,12 +109,13 @@ pub(crate) struct RequestHeader {
     /// Whether the receiver may hedge its request to the origin. Set once the origin has responded to the client's request at any node.
     #[prost(bool, tag = "25")]
     pub(crate) may_hedge: bool,
-    /// Whether the sender demands client certificates (`client_ca`) for this origin. The receiver refuses the request on a mismatch.
+    /// Whether the sender demands client certificates (`client_ca`) for this origin. The receiver refuses if its own setting differs.
     #[prost(bool, tag = "26")]
     pub(crate) demands_certificate: bool,
 }
 
-/// The header of a response. [`PeerFacts`] describes the fields. Do not reuse the tags 3, 5 and 9.
+/// The wire header of a peer's response. Most fields without a comment mirror those of [`PeerFacts`].
+/// The tags 3, 5 and 9 belonged to removed fields. Do not reuse them, because older nodes would misread them.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ResponseHeader {
     #[prost(uint32, tag = "1")]
@@ -121,10 +125,10 @@ pub(crate) struct ResponseHeader {
     /// Whether the body has only the wanted stripe of the bytes that the headers describe.
     #[prost(bool, tag = "4")]
     is_striped: bool,
-    /// The lifetime that is left, if the response comes from the sender's cache.
+    /// The remaining freshness lifetime, if the response comes from the sender's cache.
     #[prost(message, optional, tag = "6")]
     freshness: Option<Freshness>,
-    /// The record of a body that comes by name.
+    /// The sender's encoded [`Record`], if it sends the body by name (without revalidation).
     #[prost(bytes = "vec", optional, tag = "7")]
     record: Option<Vec<u8>>,
     #[prost(bool, tag = "8")]
@@ -160,7 +164,7 @@ impl ResponseHeader {
         header.encode_to_vec().into()
     }
 
-    /// Returns the response to `request`, without a body.
+    /// Converts this header into the response to `request`. The body is left empty for the caller to set.
     pub(crate) fn into_response(self, request: &RequestHeader) -> Result<PeerResponse, BoxError> {
         if self.record.is_some() && request.by_name.is_none() {
             return Err("it sent a body by name, although it was to revalidate".into());
@@ -192,19 +196,19 @@ pub(crate) struct OutgoingRequest<'a> {
     pub(crate) headers: &'a HeaderMap,
     /// The digest that the body is expected to have.
     pub(crate) expected: Option<Sha256>,
-    /// The only stripe that is wanted.
+    /// The stripe to request, or `None` for all chunks.
     pub(crate) stripe: Option<Stripe>,
     pub(crate) by_name: ByName,
     /// Whether the caller handles [`ResponseKind::FetchDirectly`].
     pub(crate) can_fetch_directly: bool,
-    /// The owner of the first byte, if the origin is pooled.
+    /// The node that owns the slice with the first requested byte, if the origin is pooled.
     pub(crate) owner: Option<NodeId>,
-    /// Whether the request is for further bytes of a response that has begun.
+    /// Whether the request continues a download by fetching more bytes of the same version.
     pub(crate) is_continuation: bool,
 }
 
 impl<'a> OutgoingRequest<'a> {
-    /// Returns the client's request as it came.
+    /// Creates an outgoing request with the client's method and headers, and no options set.
     pub(crate) fn unchanged(request: &'a ClientRequest, role: Role) -> Self {
         let fabric_web::Request { method, headers, .. } = &request.http;
         Self {
@@ -221,7 +225,7 @@ impl<'a> OutgoingRequest<'a> {
         }
     }
 
-    /// Sends the request. Returns the response before its body has come.
+    /// Sends the request to `node`. Returns as soon as the response header has arrived.
     pub(crate) async fn send(
         &self,
         tunnel: &dyn Tunnel,
