@@ -29,9 +29,9 @@ use super::request::ClientRequest;
 /// The right of one request to read the selected bytes from the cache.
 pub(crate) struct Permission {
     selection: Selection,
-    /// `None` if the permission rests on a response.
+    /// The reason why no revalidation was needed. `None` if the origin or a peer has just granted the permission in a response to this request.
     proof: Option<Proof>,
-    /// The remaining TTL at the time of the check. `None` if the permission rests on a response.
+    /// The record's remaining TTL when the proof was checked. `None` if there is no TTL or no `proof`, or if a peer gets an incomplete body by name.
     freshness: Option<Freshness>,
 }
 
@@ -58,11 +58,12 @@ impl Permission {
 pub(crate) struct CacheEntry {
     pub(crate) cached: Cached,
     pub(crate) ranges: CachedRanges,
-    /// Present if the origin has allowed this client the same version within `remember_s`.
+    /// Present if the origin has let this client read the cached version within the last `remember_s` seconds.
     pub(crate) permit: Option<Arc<Permit>>,
 }
 
-/// Remembers what responses have proved, and gives permissions. Each origin has its own tables of [permits](fabric_web::permit::Permits).
+/// Issues each [`Permission`], and updates records and permits from upstream responses.
+/// The [permits](fabric_web::permit::Permits) themselves are stored with each origin.
 pub(crate) struct AccessCache {
     records: Arc<Records>,
     locator: Locator,
@@ -74,7 +75,7 @@ impl AccessCache {
         Self { records, locator, downloads: Downloads::default() }
     }
 
-    /// Adds the record's lifetime and the reader's recent permissions to a selection.
+    /// Builds the entry for a selection, with the record's remaining TTL and the permissions that the origin has recently given to this client.
     pub(crate) fn entry(
         &self,
         request: &ClientRequest,
@@ -85,26 +86,27 @@ impl AccessCache {
         let now = (now(), origin.clock.now());
         let (mut cached, permit) =
             origin.permits.recall(http, request.reader(), (selection, ranges.coverage), now);
-        // Ignore the repository-wide permission for a URL that was written: the registry may have deleted this blob and still allow the others.
+        // Ignore the repository-wide permission if a write to this URL, such as a `DELETE`, has passed through this node. The registry may have
+        // deleted this blob and still serve the others.
         if cached.has_scope && http.rules.is_registry && self.records.was_written(&http.key) {
             cached.has_scope = false;
         }
         CacheEntry { cached, ranges, permit }
     }
 
-    /// Returns the permission that makes a request a hit.
+    /// Returns a permission if the request may be served from the cache without asking the origin.
     pub(crate) async fn check(&self, request: &ClientRequest, cached: &Cached) -> Option<Permission> {
         let proof = proof::for_hit(&request.http, cached)?;
         self.needs_no_origin(request, &cached.selection).await.then(|| Permission::by_proof(cached, proof))
     }
 
-    /// Returns the permission for a request whose origin is unavailable.
+    /// Returns a permission if the entry may be served stale. Call this only when the origin is unavailable.
     pub(crate) async fn check_outage(&self, request: &ClientRequest, cached: &Cached) -> Option<Permission> {
         let proof = proof::for_outage(&request.http, cached, request.origin.clock.now())?;
         self.needs_no_origin(request, &cached.selection).await.then(|| Permission::by_proof(cached, proof))
     }
 
-    /// Returns the permission for a peer that has asked for a body by name.
+    /// Returns a permission if the caller is a peer that may get this body [by name](proof::for_peer), without a revalidation at this node.
     pub(crate) fn check_by_name(&self, request: &ClientRequest, cached: &Cached) -> Option<Permission> {
         if !request.caller.takes_by_name() || cached.is_borrowed {
             return None;
@@ -120,7 +122,8 @@ impl AccessCache {
         Some(permission)
     }
 
-    /// Whether the selection is current and has no gap beyond the lookahead. The origin might refuse to fill a gap, which would cut the response.
+    /// Whether the record is not known to be outdated, and the selected bytes beyond the [`lookahead`] are cached too.
+    /// The first lookup did not cover those bytes. The origin might refuse to fill a gap in them, which would truncate the response.
     async fn needs_no_origin(&self, request: &ClientRequest, selection: &Selection) -> bool {
         let Selection { record, range, .. } = selection;
         !self.records.is_superseded(&request.http, record).await
@@ -128,9 +131,10 @@ impl AccessCache {
                 || self.locator.locate(request, selection, u64::MAX).await.coverage == Coverage::Complete)
     }
 
-    /// Applies all that a response proves. Returns a permission if the response offers the cached version to this request.
+    /// Updates the permits and records of the request's URL from an upstream response.
+    /// Returns a permission if the response offers the cached version to this request.
     ///
-    /// `keep` tells where a new record and later ones of its URL are stored.
+    /// `keep` is the storage tier, memory or disk, for a new record and for later records of the same URL.
     pub(crate) async fn learn(
         &self,
         request: &Arc<ClientRequest>,
@@ -148,7 +152,8 @@ impl AccessCache {
         grant.map(|grant| Permission { selection: grant.selection, proof: None, freshness: None })
     }
 
-    /// Applies a change to the records of a request's URL. Writes that can grant access pass the request's arrival time, so a later purge wins.
+    /// Applies a change to the records of a request's URL.
+    /// A change that can grant access carries the request's arrival time, so that it cannot undo a purge that began after that time.
     async fn apply(&self, request: &Arc<ClientRequest>, change: Change, keep: Option<Keep>) {
         let ClientRequest { http, began, .. } = &**request;
         let records = &self.records;
@@ -167,12 +172,13 @@ impl AccessCache {
         }
     }
 
-    /// Notes that a download has begun at this node. A peer may continue it by name.
+    /// Notes that this node has begun to send a version to a reader. A peer with the same credentials may then request the rest of it by name.
     pub(crate) fn note_download(&self, request: &ClientRequest, record: &Arc<Record>) {
         self.downloads.insert(&request.http, record, now());
     }
 
-    /// Returns the record with which the same reader has begun to download a version. The file may have been replaced since.
+    /// Returns the record that [`Self::note_download`] saved for this URL, reader and `version`.
+    /// Its access is withdrawn, because the origin may have replaced the file since.
     pub(crate) fn record_of_download(&self, request: &ClientRequest, version: Digest) -> Option<Arc<Record>> {
         Some(self.downloads.find(&request.http, version, now())?.with_access(Access::Withdrawn))
     }

@@ -27,9 +27,10 @@ pub(super) struct Cache {
     pub(super) access: AccessCache,
     pub(super) locks: Arc<CacheLocks>,
     pub(super) upstream: Forwarder,
-    /// The commit in each cached description of a hub's revision, by the name of its object.
+    /// Commit hashes that were parsed from the JSON descriptions of Hugging Face revisions, keyed by the name of the cached JSON object.
     pub(super) commits: NameTable<Option<String>>,
-    /// Maximum length of an object whose download goes on after its readers have left. Also the maximum length of a cached index.
+    /// Maximum length of an object whose download continues after its readers have left.
+    /// It also limits a cached index, which is a body without a length or a strong validator.
     pub(super) max_unattended: u64,
 }
 
@@ -57,7 +58,7 @@ impl Cache {
         }
     }
 
-    /// Reserves memory for a body that is held whole. `None` if the budget is used up.
+    /// Reserves `bytes` of the memory budget for buffering a body. Returns `None` if the budget is used up.
     pub(super) fn reserve(&self, bytes: u64) -> Option<Reservation> {
         self.content.budget().try_reserve(bytes, Priority::Transfer)
     }

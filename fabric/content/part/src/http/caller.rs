@@ -8,7 +8,7 @@ use naming::{Digest, NodeId};
 pub(crate) enum Caller {
     /// A client with a connection to this node.
     Client,
-    /// This node, as for a prefetch or an NDN Interest.
+    /// This node itself, for example when it prefetches a file or answers an NDN Interest.
     Node,
     /// Work that nobody waits for. It uses no client's permits, and does not count as a client's traffic.
     Background {
@@ -19,19 +19,20 @@ pub(crate) enum Caller {
     Peer(PeerRequest),
 }
 
-/// The facts that a peer sends beside its HTTP request.
+/// The parameters that a peer sends along with the HTTP request that it forwards.
 #[derive(Clone)]
 pub(crate) struct PeerRequest {
     pub(super) role: Role,
     /// The nodes that have passed the request on.
     pub(super) hops: Vec<NodeId>,
-    /// The only stripe that the peer wants.
+    /// The stripe of the body that the peer wants, or `None` if it wants all requested bytes.
     pub(super) stripe: Option<Stripe>,
-    /// The versions that the peer takes by name.
+    /// The versions that this node may send to the peer by name, without revalidating them.
     pub(super) by_name: ByName,
-    /// Whether the peer can go to the origin itself, if the response turns out to be of no use to others.
+    /// Whether the requesting peer can reach the origin itself. If so, this node may send it there when a response cannot be shared.
     pub(super) can_fetch_directly: bool,
-    /// The owner that the peer has named. The response then ends with its first slice.
+    /// For a pooled origin, the node that the peer takes for the owner of the first requested byte.
+    /// If present, the response ends with the slice that contains that byte.
     pub(super) owner: Option<NodeId>,
 }
 
@@ -49,19 +50,20 @@ pub(super) enum Role {
     Relay = 3,
 }
 
-/// The versions that a peer may send [by name](fabric_web::proof::for_peer).
+/// The versions that a node may send [by name](fabric_web::proof::for_peer): from its cache, leaving the revalidation to the requesting node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ByName {
-    /// No version. The peer must authorize the request as it does for a client.
+    /// No version. The serving node must authorize the request as it does for a client.
     Never,
-    /// Whichever version the peer has cached.
+    /// Whichever version the serving node has cached.
     Any,
     /// Only this [version](fabric_web::Body::version).
     Version(Digest),
 }
 
 impl Caller {
-    /// Returns the caller of a further request that is made to answer this caller. A peer keeps its role, hops and stripe.
+    /// Returns the caller for an additional request that this node makes on this caller's behalf.
+    /// For a peer, only the role, hops and stripe carry over.
     pub(super) fn for_derived_request(&self) -> Self {
         let Self::Peer(peer) = self else { return self.clone() };
         Self::Peer(PeerRequest {
@@ -112,7 +114,7 @@ impl Caller {
         self.peer().is_some_and(|peer| peer.by_name != ByName::Never)
     }
 
-    /// Whether the request is for further bytes of one version.
+    /// Whether the caller is a peer that asks for one specific version by name, as it does to continue a download.
     pub(super) fn continues_download(&self) -> bool {
         self.peer().is_some_and(|peer| matches!(peer.by_name, ByName::Version(_)))
     }

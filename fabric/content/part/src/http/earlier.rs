@@ -1,10 +1,10 @@
 //! Opens what earlier releases have stored: records under former cache keys, and the `objects` of 0.1.0.
 //!
-//! Releases up to 0.2.0 had other keys for a `url` with credentials, for `BUCKET.HOST`, and for a query with `x-id`. Releases up to 0.8.0
-//! had other keys for a bucket in front of one of the `node_names`.
+//! Releases up to 0.2.0 used other keys for an origin whose `url` has credentials, for a `Host` of the form `BUCKET.HOST`, and for a query with
+//! `x-id`. Releases up to 0.8.0 used other keys for a `Host` of the form `BUCKET.NAME`, where `NAME` is one of the `node_names`.
 //!
-//! A migration at the start would have to scan the whole cache, and to ask the origin about each object.
-//! So a request calls [`migrate`] and [`adopt_object`] after a miss.
+//! A migration at startup would have to scan the whole cache, and to ask the origin about each object.
+//! Instead, a request calls [`migrate`] and [`adopt_object`] after a miss.
 
 mod objects;
 
@@ -18,7 +18,7 @@ use super::records::Records;
 use super::request::{ClientRequest, cache_key, host_of, key_in_bucket, virtual_host};
 pub(super) use objects::adopt as adopt_object;
 
-/// Moves the records under a request's former key to today's. Returns the request's record if there is one now.
+/// Moves a URL's records from the cache key of an earlier release to the current key. Returns the request's record if there is one afterwards.
 pub(super) async fn migrate(
     store: &dyn Store,
     records: &Records,
@@ -28,7 +28,8 @@ pub(super) async fn migrate(
     records.lookup(&request.http).await
 }
 
-/// Removes an object that an earlier release cached after it was decrypted with a client's key. Loading its record triggers the removal.
+/// Removes the URL's cached object if the origin had decrypted it with a client's encryption key. Earlier releases cached such objects.
+/// It is enough to load the URL's records, because [`Records`] removes such an object when it decodes its record.
 pub(super) async fn remove_decrypted(store: &dyn Store, records: &Records, request: &ClientRequest) {
     let former = former_key_with_records(store, request).await;
     _ = records.all(former.as_ref().unwrap_or(&request.http.key)).await;
@@ -46,7 +47,8 @@ pub(super) fn all_keys(
     former.into_iter().chain(key)
 }
 
-/// Returns the latest former key of a request at which the store has a record. This leaves no entry in the table of decoded records.
+/// Returns the newest of the request's [`former_keys`] under which the store has a record.
+/// It lists the store directly, so that unused keys take no space in the in-memory table of [`Records`].
 async fn former_key_with_records(store: &dyn Store, request: &ClientRequest) -> Option<Name> {
     let http = &request.http;
     for former in former_keys(request, Some(&http.key), &http.path, http.query()) {
@@ -57,7 +59,7 @@ async fn former_key_with_records(store: &dyn Store, request: &ClientRequest) -> 
     None
 }
 
-/// Returns the keys of a URL in releases 0.8.0 and 0.2.0, unless they equal today's `key`.
+/// Returns the cache keys that releases 0.8.0 and 0.2.0 used for a URL, in that order. Omits those that equal the current `key`.
 fn former_keys(request: &ClientRequest, key: Option<&Name>, path: &str, query: &str) -> Vec<Name> {
     let origin = &request.origin;
     let host = host_of(&request.http);

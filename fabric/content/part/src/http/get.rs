@@ -43,11 +43,11 @@ use lookup::{Miss, Wait};
 use respond::Serve;
 use revalidate::Candidate;
 
-/// The next thing to do for a request.
+/// The next step in answering a `GET` or `HEAD`.
 enum Phase {
     /// Find the entry for the request. A [`Wait`] means that the request has missed before, and holds the cache lock or has waited for it.
     Lookup(Option<Wait>),
-    /// Take the cache lock, or wait for an equal request that has it.
+    /// Take the cache lock, or wait for its holder, which is a request for the same URL and range.
     Lock(Miss),
     /// Look for a proof that lets the client have the entry without a request to the origin.
     Check(Candidate),
@@ -55,15 +55,16 @@ enum Phase {
     Revalidate(Candidate),
     /// Send the request to the nearest source: a peer, or the origin.
     Fetch(Fetch),
-    /// Send the request straight to the origin. The [`Reason`] is that of the miss.
+    /// Send the request to the origin, bypassing the peers' caches. The [`Reason`] is reported as the cause of the miss.
     FetchDirectly(Reason),
-    /// Cache a new response. The [`Reason`] is that of the miss. The lock is held until equal requests can find the new record.
+    /// Cache a new response. The [`Reason`] is reported as the cause of the miss.
+    /// The cache lock is held until the requests that wait for it can find the new record.
     Store(Box<Fetched>, Reason, Option<CacheLock>),
-    /// Answer with bytes of the cache. This needs a permission.
+    /// Answer from the cache, once the request has a permission to read the bytes.
     Serve(Serve),
     /// Pass on a response that cannot be cached. The [`Reason`] says why.
     Pass(Box<Fetched>, Reason),
-    /// Answer without the cached bytes, which cannot be read.
+    /// Reading the body failed before the status line was sent. Relay the request to the origin, or answer 502 after a digest mismatch.
     Recover(ReadError),
     Done(Answer),
 }
@@ -112,7 +113,10 @@ async fn enter(cache: &Arc<Cache>, request: &Arc<ClientRequest>, phase: Phase) -
     }
 }
 
-/// Answers a request that may use the cache. Retries a transient failure only if the origin has already responded to this request once.
+/// Answers a request that may use the cache.
+///
+/// A transient failure is retried only if the origin has already answered this request, for example in a revalidation. Otherwise the client would
+/// have met the same failure without the cache.
 pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> Answer {
     let attempt = || async move {
         let answer = enter(cache, request, Phase::Lookup(None)).await;

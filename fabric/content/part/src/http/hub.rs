@@ -1,7 +1,10 @@
-//! Lets the public models of a Hugging Face hub outlast an outage, for clients with a token and for clients that name a branch.
+//! Keeps the public models of a Hugging Face hub available during an outage, even to clients that send a token or name a branch.
 //!
-//! The node repeats a request that had a token without it, and so learns what is public. A gated repository has a public listing and
-//! private files, so each URL counts alone. In an outage a substitute answers: the anonymous request, or the one for the branch's commit.
+//! To learn what is public, the node repeats a client's request without its token. It checks each URL separately, because a gated repository has a
+//! public listing and private files.
+//!
+//! In an outage, the node serves the cached response of a *substitute* request: the same request without the token, or the request for the commit
+//! that the branch last pointed to.
 
 use std::sync::Arc;
 
@@ -63,7 +66,8 @@ async fn answer_or_substitute(
     let reason = match &answer {
         Ok(CacheResponse { outcome: Outcome::Bypass(Reason::OriginError), .. }) => Reason::OriginError,
         Ok(CacheResponse { response, .. }) => {
-            // Mark the substitute private after a denial. The repository may have become private or gated, and this URL has no record to note that.
+            // Mark the substitute's record private if an anonymous client is denied, because the repository may have become private or gated. The
+            // requested URL has no record of its own that could be marked.
             if request.http.is_anonymous()
                 && is_denied(response.status())
                 && let Some(record) = cache.records.lookup(&substitute.http).await
@@ -81,7 +85,8 @@ async fn answer_or_substitute(
     }
 }
 
-/// Answers a request. If a peer wants only a cached response and there is none, a `HEAD` shows whether the origin is unavailable.
+/// Answers a request through the cache. If a peer wants only a cached response and there is none, sends a `HEAD` to the origin.
+/// That reveals an outage, in which the caller may serve the substitute.
 async fn answer_with_origin(cache: Arc<Cache>, request: Arc<ClientRequest>) -> Answer {
     let mut served = get::answer(&cache, &request).await?;
     if served.outcome == Outcome::Bypass(Reason::NotCached) {
@@ -93,7 +98,8 @@ async fn answer_with_origin(cache: Arc<Cache>, request: Arc<ClientRequest>) -> A
     Ok(served)
 }
 
-/// Returns the request whose public record can answer in an outage, if `request` has none itself.
+/// Returns the substitute for `request`: another request whose public record can answer it in an outage.
+/// Returns `None` if there is none, or if `request` has a public record of its own.
 async fn substitute(cache: &Cache, request: &ClientRequest, resource: Resource<'_>) -> Option<ClientRequest> {
     let http = &request.http;
     if cache.records.lookup(http).await.is_some_and(|own| own.is_public) {
@@ -118,7 +124,7 @@ async fn substitute(cache: &Cache, request: &ClientRequest, resource: Resource<'
     (hub::holds_for_all(&record) && !cache.records.is_superseded(http, &record).await).then_some(substitute)
 }
 
-/// Returns the commit in the cached description of a revision.
+/// Returns the commit hash from the cached JSON description of a revision at `path`. Returns `None` unless that JSON is cached and public.
 async fn commit(cache: &Cache, request: &ClientRequest, path: &str) -> Option<String> {
     let record = cache.records.lookup(&request.anonymous(path, None)?.http).await?;
     let object = &record.object;
@@ -138,7 +144,8 @@ async fn commit(cache: &Cache, request: &ClientRequest, path: &str) -> Option<St
     cache.commits.get_or_insert_async(&object.name, read).await.ok()?
 }
 
-/// Returns the anonymous request that shows whether a response is public. Returns `None` if that is known, or of no use.
+/// Returns the anonymous request that checks whether the response to a request with a token is public.
+/// Returns `None` if no check is needed, for example because the public record is up to date or the hub has recently refused such a check.
 async fn needed_check(
     cache: &Cache,
     request: &ClientRequest,
@@ -148,7 +155,8 @@ async fn needed_check(
 ) -> Option<ClientRequest> {
     let mut check = request.anonymous(&request.http.path, request.http.query.as_deref())?;
     let known = cache.records.lookup(&check.http).await;
-    // Use `GET` for a listing, which differs by user, and for an empty file. Otherwise `HEAD` is enough, because all users share a file's bytes.
+    // Use `GET` for a listing, which differs by user, and for an empty file, which costs no more than a `HEAD`. For other files `HEAD` is enough,
+    // because all users share a file's bytes.
     let needs_body = status == StatusCode::OK && (resource.kind != Kind::File || body::is_empty(response));
     let refused = request.origin.server.as_ref()?.private.get(&scope(resource));
     let is_needed = match &known {
@@ -168,7 +176,8 @@ async fn needed_check(
     is_needed.then(|| check.into_background())
 }
 
-/// Marks the public body of a listing as hot, because clients with a token never read it and it would be evicted. Returns whether it is cached.
+/// Marks the anonymous version of a listing as hot in the store. Clients with a token never read it, so it would otherwise be evicted.
+/// Returns whether all of it is cached.
 async fn keep_body(cache: &Cache, object: &Object) -> bool {
     for name in (0..object.chunks()).filter_map(|index| object.chunk(index).ok()) {
         cache.store.make_hot(name.as_name());
@@ -176,7 +185,8 @@ async fn keep_body(cache: &Cache, object: &Object) -> bool {
     cache.content.objects().cached_until(object, 0..object.length).await == object.length
 }
 
-/// Sends an anonymous request through the cache, which notes the response as it does for any client.
+/// Sends the request from [`needed_check`] through the cache, which stores the response as it does for any anonymous client.
+/// Does nothing if another check of the same URL is running.
 async fn run_check(cache: Arc<Cache>, check: Arc<ClientRequest>) -> Option<()> {
     let _first = cache
         .locks
@@ -184,7 +194,7 @@ async fn run_check(cache: Arc<Cache>, check: Arc<ClientRequest>) -> Option<()> {
         .await
         .into_lock()?;
     let CacheResponse { response, .. } = get::answer(&cache, &check).await.ok()?;
-    // Pause the checks after a denial, and also after a 429, because they use up the rate limit of anonymous clients.
+    // Pause the checks of this scope after a denial. Do so after a 429 too, because checks count against the hub's rate limit for anonymous clients.
     if is_denied(response.status()) || response.status() == StatusCode::TOO_MANY_REQUESTS {
         check.origin.server.as_ref()?.private.insert(scope(Resource::of(&check.http)?), Instant::now());
     }
@@ -193,7 +203,7 @@ async fn run_check(cache: Arc<Cache>, check: Arc<ClientRequest>) -> Option<()> {
     Some(())
 }
 
-/// Whether a status denies access. A 404 is usually about one missing file.
+/// Whether a status denies access to a repository. A 404 does not count, because it is usually about one missing file.
 fn is_denied(status: StatusCode) -> bool {
     is_refusal(status) && status != StatusCode::NOT_FOUND
 }

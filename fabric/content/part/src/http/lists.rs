@@ -16,7 +16,8 @@ use super::request::ClientRequest;
 /// Maximum time for which a bucket listing is buffered before the client gets it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Notes the versions in a bucket listing. The response is held back until then, because the client may request the listed files at once.
+/// Remembers, for this client, the file versions that a bucket listing shows.
+/// The response is held back until they are saved, because the client may request the listed files at once.
 pub(super) async fn note(cache: &Cache, request: &ClientRequest, mut list: List, response: &mut Response) {
     if response.status() != StatusCode::OK || outcome::is_unconfirmed(response.headers()) {
         return;

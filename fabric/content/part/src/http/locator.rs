@@ -12,7 +12,8 @@ use super::records::Records;
 use super::request::ClientRequest;
 use super::slices;
 
-/// Number of bytes that are looked up in the cache before the response to a seek begins. Later gaps are fetched while it is sent.
+/// Number of bytes that are looked up in the cache before the response to a seek begins. Gaps beyond them are fetched during the response.
+/// A seek is a [long range request](Selection::may_be_seek) of which the client may read only the start.
 const SEEK_LOOKAHEAD: u64 = 64 * CHUNK_LEN;
 
 /// Returns the number of selected bytes that are looked up before their response begins.
@@ -24,9 +25,9 @@ pub(super) fn lookahead(selection: &Selection) -> u64 {
 #[derive(Clone)]
 pub(crate) struct CachedRanges {
     pub(crate) coverage: Coverage,
-    /// Whether the coverage counts bytes that a transfer has yet to bring. That transfer ends if its own readers leave.
+    /// Whether `coverage` includes bytes that a running transfer has yet to deliver. They may never arrive: the transfer ends if its readers leave.
     pub(crate) is_arriving: bool,
-    /// The object with the verified bytes of the same digest, if that is to be read first.
+    /// A cached object, possibly of another URL, that was verified to have the body's SHA-256. If present, it is read before the record's own object.
     pub(crate) verified: Option<Object>,
 }
 
@@ -78,7 +79,8 @@ impl Locator {
                 return CachedRanges { verified: Some(verified.object.clone()), ..ranges };
             }
         }
-        // Loading the record has just listed the whole body, so skip the lookup. If it was evicted since, it is fetched before the response begins.
+        // Skip the lookup if the store had the whole body a moment ago, when the record was loaded from disk. If the body has been evicted since, it
+        // is fetched before the response begins.
         if self.records.take_listed_body(&request.http.key, record) {
             return Coverage::Complete.into();
         }

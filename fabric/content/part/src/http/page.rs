@@ -1,4 +1,4 @@
-//! Rewrites an index page on its way to the client. The cache and the peers have it as the origin sent it.
+//! Rewrites the links of a page, such as a package index, on its way to the client. This node and its peers cache the origin's unmodified page.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::request::ClientRequest;
 
 /// The memory of a gzip encoder with its buffers. If the budget lacks it, a page is sent uncompressed.
 const ENCODER_BYTES: u64 = 512 << 10;
-/// The memory of a gzip decoder with its buffers, and of one rewritten piece. If the budget lacks it, a page waits.
+/// Memory for a gzip decoder with its buffers, and for one piece of rewritten output. If the budget lacks it, the response waits for it.
 const DECODER_BYTES: u64 = 256 << 10;
 /// Maximum number of pages that are decompressed at a time while the memory budget is used up.
 const LANE_SLOTS: usize = 16;
@@ -44,15 +44,16 @@ pub(super) struct Rewrite {
 }
 
 impl Rewrite {
-    /// Makes the request for a page ask for all of it, with gzip. One cached copy then serves all clients.
+    /// Changes a request for a page so that it asks for the whole body, compressed with gzip. One cached object then serves all clients.
     ///
-    /// Returns `None` for a request whose response stays as it is.
+    /// Returns `None`, and changes nothing, if the request is not for a page or wants the origin's unmodified page.
     pub(super) fn prepare(request: &mut ClientRequest) -> Option<Self> {
         if request.wants_original || !request.http.is_page() {
             return None;
         }
         let client_accepts_gzip = fields::accepts(&request.http.headers, header::ACCEPT_ENCODING, &GZIP);
-        // Request gzip unless a signed request does not accept it. AWS clients sign `Accept-Encoding: identity`, so a change breaks the signature.
+        // Request gzip, except for a signed request that does not accept it. AWS clients sign `Accept-Encoding: identity`, so changing that header
+        // would break the signature.
         let asks_for_gzip = client_accepts_gzip || !request.http.is_signed();
         let encoding = if asks_for_gzip { GZIP.clone() } else { HeaderValue::from_static("identity") };
         request.http.headers.insert(header::ACCEPT_ENCODING, encoding);
@@ -61,7 +62,8 @@ impl Rewrite {
         Some(Self { client_accepts_gzip })
     }
 
-    /// Rewrites a page, and decompresses any response for a client without gzip. It keeps its validators, and loses its length.
+    /// Rewrites the page in a 200 response. Also decompresses a gzip response of any status if the client does not accept gzip.
+    /// A changed response keeps its `ETag` and `Last-Modified`, but loses `Content-Length`, `Accept-Ranges` and `Repr-Digest`.
     pub(super) fn apply(self, request: &ClientRequest, answer: &mut PeerResponse, decoders: &Lane) {
         let PeerResponse { response, facts } = answer;
         let is_gzip = match response.headers().get(header::CONTENT_ENCODING) {

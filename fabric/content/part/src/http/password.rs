@@ -1,7 +1,8 @@
 //! Withholds a client's password from an origin until that origin has answered 401.
 //!
-//! Clients take all origins of a node for one host, so they send the password of one origin with their requests for the others. They
-//! do not repeat a request whose password seems to be refused. So the node first sends it without the password, and repeats it after a 401.
+//! All origins behind a node share its host name, so clients send the password for one origin with their requests for the others too. Clients also do
+//! not repeat a request whose password seems to be refused. The node therefore sends the request without the password first, and itself repeats it
+//! with the password after a 401.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,9 +31,10 @@ const MAX_BUFFERED_BYTES: u64 = 8 << 20;
 /// The value of `x-smartswitch-password`, which explains a 4xx response to a request whose password was withheld.
 const WITHHELD: &str = "withheld, because the origin had not asked for one; if it is meant for this origin, set credentials = \"all\" there";
 
-/// Whether a request first goes to its origin without its password.
+/// Whether a request must first be sent to its origin without its password.
 ///
-/// The first node that has the origin in its configuration decides, because later peers know less about the client's other origins.
+/// Of the nodes that the request passes, the first one that has the origin in its configuration decides. Nodes further upstream know less about which
+/// other origins the client uses.
 pub(super) fn is_withheld(origins: &HttpOrigins, request: &ClientRequest) -> bool {
     let Some(server) = &request.origin.server else { return false };
     let decides_here = match request.caller {
@@ -128,7 +130,7 @@ impl Upload {
         }
     }
 
-    /// Returns `None` if the first request has used up the body.
+    /// Returns the body for the second request, which carries the password. Returns `None` if the first request has begun to stream the body.
     fn into_second_body(self) -> Option<Body> {
         match self {
             Self::Buffered(bytes) => Some(bytes.into()),
@@ -137,7 +139,7 @@ impl Upload {
     }
 }
 
-/// Reads a body of `length` bytes. The result holds `memory`.
+/// Reads a body of `length` bytes into memory. The `memory` reservation is released when the returned bytes are dropped.
 async fn read_whole(body: Body, length: usize, memory: Reservation) -> Result<Bytes, BoxError> {
     let mut frames = body.into_data_stream();
     let mut whole = Vec::with_capacity(length);

@@ -1,7 +1,7 @@
-//! Asks a registry whether a manifest or a blob is public: by a request with the token that anybody gets.
+//! Asks a registry whether a manifest or a blob is public, by requesting it with an anonymous token.
 //!
-//! Each manifest is checked. The result for a blob also holds for the further blobs that the same token reads in that repository.
-//! So a pull costs few checks, and an image that was pushed after its repository became private inherits nothing.
+//! Each manifest is checked separately. The result for one blob is reused for the other blobs that the same client token reads in that repository. A
+//! pull therefore costs few checks, and an image that was pushed after its repository became private is not taken for public.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,17 +21,17 @@ use super::request::ClientRequest;
 
 /// Maximum time that a client waits for a check. A nearby registry answers in time, so the image is marked public before the pull ends.
 const WAIT: Duration = Duration::from_millis(50);
-/// How long the result of a check is used.
+/// How long the result of a check for public access is reused before the registry or hub is asked again.
 pub(crate) const RECHECK: Duration = Duration::from_secs(60);
 
-/// Whether a public record has no TTL left, and a check would give it a new one.
+/// Whether a public record has no TTL left, and a successful check for public access would give it a new one.
 pub(crate) fn has_expired(request: &ClientRequest, record: &Record) -> bool {
     let now = request.origin.clock.now();
     record.freshness.and_then(|freshness| freshness.at(now)).is_none_or(Freshness::is_due)
         && Freshness::after_check(&request.http, record, now).is_some()
 }
 
-/// Marks a record that the registry has just served as public, if its repository is.
+/// Checks whether anonymous clients can read a record that the registry has just served, and marks the record public or private.
 pub(crate) async fn check(
     records: &Arc<Records>,
     request: &Arc<ClientRequest>,
@@ -53,13 +53,15 @@ pub(crate) async fn check(
     apply(records, request, record, check).await
 }
 
-/// Marks a request's record as public again if an anonymous client gets it, after the registry has refused it to that request.
+/// Checks whether anonymous clients can still read a record that the registry has just refused to `request`, and marks it public again if so.
+/// The refusal may have been about that client's token only.
 pub(crate) async fn recheck(records: &Arc<Records>, request: &Arc<ClientRequest>) -> Option<()> {
     let record = records.lookup(&request.http).await?;
     apply(records, request, &record, new_check(&record)?).await
 }
 
-/// Renews or ends the TTL of one record. The result is not shared with other records, because a registry may have deleted just this one.
+/// Requests one record's body anonymously, and renews or ends the record's TTL by the response. An outage changes nothing.
+/// The result is not shared with other records, because the registry may have deleted just this one.
 pub(super) async fn renew(records: &Records, request: &ClientRequest, record: &Record) {
     let Some(server) = &request.origin.server else { return };
     let access = match probe(server, request, record).await {
@@ -82,7 +84,8 @@ fn new_check(record: &Record) -> Option<Arc<PublicCheck>> {
     }))
 }
 
-/// Applies the result of `check` to a record in a background task, and waits for that task for a limited time. The first caller runs the check.
+/// Marks a record public or private by the result of `check`. This runs in a background task, which is awaited for a limited time.
+/// Requests may share one `check`. Only the first of them sends it to the registry.
 async fn apply(
     records: &Arc<Records>,
     request: &Arc<ClientRequest>,
@@ -93,7 +96,8 @@ async fn apply(
     if request.origin.server.as_ref()?.private.get(&repository).is_some_and(|at| at.elapsed() < RECHECK) {
         return None;
     }
-    // Wait up to `STALL` for a prefetch, so that its image is marked public when it ends, and for a finished check, which only has to write.
+    // A prefetch waits up to `STALL`, so that its image is marked public by the time it ends. So does any request if the check already has its
+    // result, because only the record remains to be written.
     let wait = if request.caller.is_this_node() || check.is_public.initialized() {
         STALL
     } else {

@@ -17,7 +17,7 @@ use super::message::error::UpstreamError;
 use super::message::fetched::Fetched;
 use super::request::ClientRequest;
 
-/// Sends a request to the origin as it came.
+/// Forwards a request to the origin without using the cache. A write also invalidates the URLs that it changes.
 pub(super) async fn relay(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
@@ -73,7 +73,7 @@ async fn relay_write(
     relayed
 }
 
-/// Invalidates the paths and queries of a write. `status` is `None` if its response was lost.
+/// Invalidates the URLs that a write has `changed`, each given as a path and a query. `status` is `None` if the origin's response was lost.
 async fn invalidate(
     cache: &Cache,
     request: &ClientRequest,
@@ -90,7 +90,7 @@ async fn invalidate(
             } else if !request.http.rules.permission_folders.is_empty()
                 && !status.is_some_and(decision::is_denial)
             {
-                // End the confirmations even without a success, because the origin may have executed a write whose response is lost or is an error.
+                // The origin may have executed a write whose response is lost or is an error. So forget that it has confirmed the cached version.
                 cache.records.end_confirmations(&key).await;
             }
         }

@@ -29,27 +29,30 @@ pub(crate) struct ClientRequest {
     pub(crate) spelling: Spelling,
     pub(super) origin: Arc<HttpOrigin>,
     pub(super) client: IpAddr,
-    /// The number of the client's connection. `None` unless a client of this node waits for the response.
+    /// The unique id of the client's connection to this node. `None` unless a client of this node waits for the response.
     pub(super) connection: Option<u64>,
     /// The time at which the request arrived.
     pub(super) began: Instant,
-    /// A moment before anything was sent to the origin for this request. The age of its permits is counted from then.
+    /// The request's arrival, as a stamp for permits. A permit that this request earns ages from this moment, not from the origin's response.
     pub(super) stamp: Stamp,
     pub(super) caller: Caller,
-    /// Whether the client wants frames that tell where the bytes come from.
+    /// Whether the client has sent the [`SOURCES`] header. The body is then sent in frames that name the source of their bytes.
     pub(super) with_sources: bool,
-    /// Whether a page is wanted as the origin sent it: by a peer that rewrites it itself, or by `smartswitch get`.
+    /// Whether a page must be served without rewriting its links. Set for `smartswitch get`, and for a peer that rewrites the page itself.
     pub(super) wants_original: bool,
-    /// The sources of the body, once a miss has needed them.
+    /// The peers and the origin from which the body can be fetched. Computed on first use, so a hit does not pay for it.
     pub(super) sources: OnceLock<Sources>,
     pub(super) retry_policy: RetryPolicy,
-    /// Present if the origin is pooled.
+    /// The nodes that own the slices of the body. Present only if the body is read through a pool.
     pub(super) placement: Option<Placement>,
 }
 
 impl ClientRequest {
-    /// Returns `None` if `Host` has characters that no host name has. It is written into links, and must not change their structure.
-    /// Also returns `None` for two such headers (RFC 9112, section 3.2), because the origin may choose its bucket by the other one.
+    /// Builds a request, and computes its cache key.
+    ///
+    /// Returns `None` if `Host` has a character that is invalid in a host name, because `Host` is copied into rewritten links and could corrupt them.
+    /// Also returns `None` for two `Host` headers (RFC 9112, section 3.2), because the origin might choose its bucket by the one that is not in the
+    /// key.
     pub(crate) fn new(
         method: Method,
         target: Target,
@@ -100,7 +103,7 @@ impl ClientRequest {
         })
     }
 
-    /// Returns this request for a URL of the same origin, without its credentials.
+    /// Returns a copy of this request without credentials, for the given `path` and `query` at the same origin.
     pub(super) fn anonymous(&self, path: &str, query: Option<&str>) -> Option<Self> {
         let key = cache_key(&self.origin, host_of(&self.http), path, query.unwrap_or_default())?;
         let headers = fields::only(&self.http.headers, |name, _| fields::is_harmless(name));
@@ -119,7 +122,7 @@ impl ClientRequest {
         request
     }
 
-    /// Returns a new request of the same client.
+    /// Returns a request for `http` on behalf of the same client. Its sources, retry state and placement are reset.
     fn derive(&self, http: fabric_web::Request) -> Self {
         Self {
             http,
@@ -133,7 +136,7 @@ impl ClientRequest {
         }
     }
 
-    /// Returns the node's own request for the same URL and variant: without credentials, conditions or a range.
+    /// Returns a background request that revalidates the same URL and variant. It has no credentials, conditional headers or range.
     pub(super) fn for_refresh(&self, method: Method) -> Option<Self> {
         let mut request = self.anonymous(&self.http.path, self.http.query.as_deref())?;
         request.http.method = method;
@@ -153,12 +156,12 @@ impl ClientRequest {
         Self { caller: Caller::Background { hops: self.caller.hops().to_vec() }, connection: None, ..self }
     }
 
-    /// Whether the client uses the origin's own host name, as it does with a proxy or with interception.
+    /// Whether `Host` names the upstream server and not this node, as it does when the node acts as a proxy or intercepts the connection.
     pub(super) fn has_host_of_origin(&self) -> bool {
         self.origin.server.as_ref().is_some_and(|server| server.place.has_host(host_of(&self.http)))
     }
 
-    /// Returns the node's own response for an outage, if the request belongs to a client's login at a registry.
+    /// Returns the response that this node gives in place of an unavailable registry. `None` unless the request is a step of a registry login.
     pub(super) fn login_stand_in(&self) -> Option<(StatusCode, HeaderMap, &'static str)> {
         registry::login_during_outage(&self.http, self.origin.server.as_ref()?.basic_challenge.get())
     }
@@ -172,7 +175,7 @@ impl ClientRequest {
         Reader { address: self.client, connection: self.connection, uses_permits: self.caller.uses_permits() }
     }
 
-    /// Compares the version in the headers of a response with the client's last bucket listing.
+    /// Compares the `ETag` in `response` with the one that this client's last bucket listing showed for the same file.
     pub(super) fn listed(&self, response: &HeaderMap) -> Listed {
         self.origin.permits.listed(&self.http, self.reader(), response, super::clock::now())
     }
@@ -201,7 +204,7 @@ impl ClientRequest {
         range::requested(&self.http.headers).map_or(0, |range| range.start)
     }
 
-    /// Returns the facts that restrict the sources of this request.
+    /// Returns the properties of this request that limit the choice of sources, such as the nodes that it has passed and a signed range.
     pub(super) fn requester(&self) -> Requester {
         let is_fixed = self.http.fixes_range();
         let range = range::requested(&self.http.headers);
@@ -213,7 +216,8 @@ impl ClientRequest {
         }
     }
 
-    /// Returns the label of the request's route. A request with credentials replaces the `present` label with one that hides the path, as in `ls`.
+    /// Returns the name under which the request's route is shown to operators. An anonymous request keeps the route's `present` label, if any.
+    /// A request with credentials replaces it with one that hides the path, which may be private.
     pub(super) fn label(&self, present: Option<String>) -> String {
         match self.http.is_anonymous() {
             true => present.unwrap_or_else(|| format!("/{}{}", self.origin.name, self.http.path)),
@@ -222,19 +226,20 @@ impl ClientRequest {
     }
 }
 
-/// Returns the host by which a client has called the node.
+/// Returns the host, with any port, that the client used to address this node: its `Host` header, or `localhost` if it sent none.
 pub(super) fn host_of(request: &fabric_web::Request) -> &str {
     request.node.rsplit('/').next().unwrap_or_default()
 }
 
-/// Returns `host` if the origin gets it, and may choose other content by it. A name in `node_names` counts as the origin's own host.
+/// Returns the client's `host` if it is forwarded to the origin, which may then choose the content by it.
+/// Returns `None` for the upstream server's host name and for the `node_names`, which all select the same content.
 pub(super) fn virtual_host<'h>(origin: &HttpOrigin, host: &'h str) -> Option<&'h str> {
     let place = &origin.server.as_ref()?.place;
     (origin.rules.host_of_client && !place.has_host(host) && !origin.rules.is_node_name(host)).then_some(host)
 }
 
-/// Returns the cache key of a URL. `BUCKET.HOST/PATH`, `BUCKET.NAME/PATH` and `HOST/BUCKET/PATH` have one key, and so have requests with and
-/// without `x-id`.
+/// Returns the cache key of a URL. `BUCKET.HOST/PATH`, `BUCKET.NAME/PATH` and `HOST/BUCKET/PATH` share one key, where `HOST` is the upstream server
+/// and `NAME` is one of the `node_names`. The query parameter `x-id`, in which some AWS SDKs name the operation, is ignored.
 pub(super) fn cache_key(origin: &HttpOrigin, host: &str, path: &str, query: &str) -> Option<Name> {
     key_in_bucket(origin, origin.bucket(host), host, path, query)
 }

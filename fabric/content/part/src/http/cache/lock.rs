@@ -1,5 +1,5 @@
 //! The cache lock. Concurrent misses for a URL wait until the first of them has a response.
-//! Then they know the body's name, and share its transfer.
+//! The waiters then find that response's record, and share the transfer of its body.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// Maximum wait for the cache lock. The origin may delay the lock holder's response on purpose, as in long polling.
+/// Maximum wait for the cache lock. The wait is limited because the origin may delay the holder's response on purpose, as in long polling.
 pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A URL's cache key, and its `Range` header or a tag that names another use of the lock.
+/// A URL's cache key, and the request's `Range` header. Locks for revalidations and for a hub's public checks use a tag in place of the range.
 type Key = (Name, Option<HeaderValue>);
 
 #[derive(Default)]
@@ -31,11 +31,11 @@ pub(crate) struct CacheLock {
 pub(crate) enum Turn {
     /// This reader is the first, and holds the lock.
     First(CacheLock),
-    /// This reader has waited for the holder of the lock.
+    /// This reader has waited until the holder dropped the lock, and should look in the cache again.
     Waited,
     /// The wait timed out: the holder of the lock still has no response.
     TimedOut,
-    /// This reader has waited, and goes straight to the origin if nothing was cached for it.
+    /// This reader has waited, and the holder has called [`CacheLock::release_waiters`]. If the reader misses again, it goes straight to the origin.
     Released,
 }
 

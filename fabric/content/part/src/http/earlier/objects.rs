@@ -1,4 +1,5 @@
-//! The objects that release 0.1.0 has stored. It named them by origin and path, and by what a `HEAD` said: `/files/ORIGIN/PATH/v=VERSION`.
+//! Reuses the objects that release 0.1.0 has stored. Their names are `/files/ORIGIN/PATH/v=VERSION`, where `VERSION` is derived from the headers of
+//! the origin's response to a `HEAD`.
 
 use std::sync::Arc;
 
@@ -46,7 +47,8 @@ pub(in crate::http) async fn adopt(
     Some(())
 }
 
-/// Whether the disk has objects of release 0.1.0 for an origin. The result is cached, as none are added. `None` if the disk does not answer.
+/// Whether the disk has objects of release 0.1.0 for an origin. Returns `None` if the disk does not answer.
+/// The result is cached, because the current release never stores such objects.
 async fn has_objects(store: &dyn Store, origin: &HttpOrigin) -> Option<bool> {
     let list = async || {
         let folder = origin::name(&format!("/{}", origin.name)).map_err(drop)?;

@@ -1,6 +1,7 @@
-//! Takes a body that a peer sends by name. It fills the cache at once, but the client gets none of it without a permission of this node.
+//! Receives a body that a peer sends *by name*: from its cache, without asking the origin whether the client may read it. The body fills this node's
+//! cache at once, but the client gets none of it until this node has a permission for that client.
 //!
-//! So the levels of a distribution tree revalidate at the same time, and not one after the other.
+//! All levels of a distribution tree can therefore revalidate at the same time, and not one after the other.
 
 use std::sync::Arc;
 
@@ -29,7 +30,8 @@ pub(super) fn predates_purge(cache: &Cache, request: &ClientRequest, fetched: &F
         && cache.records.purges.outdates_peer(&request.http.key, facts.freshness, request.began.into_std())
 }
 
-/// Caches the record that a peer has `sent`, and begins to receive its body. Returns `None` if this node cannot use them.
+/// Caches the record that a peer has `sent`, and begins to receive its body. For a `HEAD`, the record is used but not cached.
+/// Returns `None` if this node cannot use the response. The caller then repeats the request with [`ByName::Never`].
 pub(super) async fn candidate(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
@@ -54,20 +56,21 @@ pub(super) async fn candidate(
     let freshness = fetched.facts.freshness.filter(|left| left.unconfirmed() < max_age);
     record.freshness = freshness.map(|left| left.received(request.arrival()));
     record.confirmations.receive(request.arrival(), max_age);
-    // When continuing a download, store its record only if none is cached and no purge outdates it. It must not replace a newer version.
+    // A continued download may be of an old version. Store its record only if the URL has none and no purge outdates it.
     let is_current = !fetch.is_continuation || known.is_none() && !predates_purge;
     let record = match known {
         // For a `HEAD`, reject the peer's record, because this node's own may be newer.
         Some(_) if http.method == Method::HEAD => return None,
         // For the same body, prefer this node's record, because it may reflect a refusal that the peer has not seen.
         Some(known) if known.body == record.body => known,
-        // Reject a different version that was not requested, because it may be older than the cached one.
+        // The peer chose the version, and it differs from the one cached here. Reject it, because it may be the older of the two.
         Some(_) if takes_any_version => return None,
         _ => Arc::new(record),
     };
     let selection = decision::select(http, &record)?;
     if http.method == Method::HEAD {
-        // Use the record only if it gives a hit. Do not store it, because peers would then assume that this node has the body.
+        // Use the record only if it gives a hit that needs no background revalidation. Do not store it, because peers would then assume that this
+        // node has the body.
         let entry = cache.access.entry(request, selection, Coverage::Complete.into());
         let is_hit = proof::for_hit(http, &entry.cached).is_some_and(|proof| proof != Proof::Immutable);
         return is_hit.then(|| entry.into());

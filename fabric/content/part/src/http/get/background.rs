@@ -1,7 +1,9 @@
 //! Revalidations that no client waits for.
 //!
-//! An immutable URL is revalidated while its readers get hits. That request is anonymous, because the lifetime says that anybody may read
-//! the content. And a client's own revalidation goes on after the client has got a stale response, so that the next one gets the new version.
+//! There are two kinds:
+//!
+//! - An immutable URL whose TTL has passed is revalidated while its readers get hits. That request is anonymous, because the content is public.
+//! - A client's revalidation continues after that client has got a stale response, so that the next client gets the new version.
 
 use std::sync::Arc;
 
@@ -45,7 +47,8 @@ pub(super) fn revalidate_later(cache: &Arc<Cache>, request: &Arc<ClientRequest>,
     );
 }
 
-/// Completes a revalidation that its client no longer waits for.
+/// Completes a revalidation in the background, after its client has stopped waiting.
+/// If `silence` says that the `probes` were sent already, they continue at once. Otherwise they join the origin's queue of revalidations.
 pub(super) fn finish(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
@@ -75,7 +78,8 @@ pub(super) fn finish(
     }
 }
 
-/// Starts one revalidation for all readers of a record. Returns `false` if this request must revalidate for itself.
+/// Queues one anonymous background revalidation on behalf of all readers of a record.
+/// Returns `false` if that is not possible. The caller must then revalidate before it serves the record.
 pub(super) fn refresh(cache: &Arc<Cache>, request: &ClientRequest, record: &Record) -> bool {
     let origin = &request.origin;
     let method = if record.status.is_success() { Method::GET } else { request.http.method.clone() };
@@ -119,7 +123,8 @@ async fn due_record(cache: &Cache, request: &ClientRequest) -> Option<Arc<Record
     record.freshness?.at(request.origin.clock.now()).is_some_and(Freshness::is_due).then_some(record)
 }
 
-/// Caches the response that replaces an outdated [index](super::index). Does nothing for other records, which are no longer public by now.
+/// Caches the response that replaces an outdated [index](super::index). Other records need no replacement:
+/// [`AccessCache::learn`](crate::http::access::AccessCache::learn) has already withdrawn their public status, so the next client asks the origin.
 async fn replace_index(cache: &Arc<Cache>, request: &Arc<ClientRequest>, old: &Record, fetched: Fetched) {
     if old.body.validator != Validator::Weak {
         return;

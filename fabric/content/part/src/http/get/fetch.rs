@@ -22,14 +22,15 @@ pub(super) struct Fetch {
     pub(super) reason: Reason,
     /// The versions that a peer may send by name.
     pub(super) by_name: ByName,
-    /// Whether `by_name` names the version of a download that has begun. The origin may have another version by now.
+    /// Whether this fetch continues a peer's download. `by_name` then names that download's version, which the origin may have replaced since.
     pub(super) is_continuation: bool,
     pub(super) lock: Option<CacheLock>,
 }
 
 impl Fetch {
     pub(super) fn new(cache: &Cache, request: &ClientRequest, miss: &Miss, lock: Option<CacheLock>) -> Self {
-        // Do not request a body by name if this node lacks the origin's rules, if a 304 is likely, or if peers may have an outdated version.
+        // Do not request a body by name if the origin is not configured on this node, if the client's conditional headers make a 304 likely, or if
+        // peers may have an outdated version.
         let gains_by_name = request.origin.is_own()
             && !fields::revalidates(&request.http.headers)
             && !cache.records.may_be_outdated_at_peers(&request.http.key);
@@ -41,13 +42,13 @@ impl Fetch {
         Self { reason: miss.reason(), by_name, is_continuation: false, lock }
     }
 
-    /// Returns the same fetch without a body by name, so that a peer has to get the client's permission itself.
+    /// Returns this fetch with [`ByName::Never`], so that a peer must authorize the client before it sends the body.
     pub(super) fn revalidated(self) -> Self {
         Self { by_name: ByName::Never, is_continuation: false, ..self }
     }
 }
 
-/// Sends a request to its nearest source.
+/// Sends the client's request to the nearest source, a peer or the origin, and returns the phase that handles the response.
 pub(super) async fn fetch(cache: &Arc<Cache>, request: &Arc<ClientRequest>, fetch: Fetch) -> Phase {
     let fetched = match send(cache, request, fetch.by_name).await {
         Ok(fetched) => fetched,
@@ -85,7 +86,8 @@ pub(super) async fn fetch_directly(
     }
 }
 
-/// Learns from the response to the client's own request, and returns [`Phase::Store`]. Releases the lock's waiters if they cannot share the response.
+/// Calls [`learn`] for a response, and returns [`Phase::Store`].
+/// If the requests that wait for `lock` gain nothing by waiting for each other again, they are told to go straight to the origin.
 async fn receive(
     cache: &Cache,
     request: &Arc<ClientRequest>,
@@ -101,7 +103,8 @@ async fn receive(
     Phase::Store(Box::new(learn(cache, request, fetched).await), reason, lock)
 }
 
-/// Applies what the response to the client's own request proves about the cached record, even if that is on a drive that is out of use.
+/// Updates the URL's records and permits from the response to the client's own request. For example, a refusal ends a record's public status.
+/// If the record may be on a drive that is out of use, it is invalidated when that drive returns.
 pub(super) async fn learn(cache: &Cache, request: &Arc<ClientRequest>, fetched: Fetched) -> Fetched {
     let drives = cache.store.drive_state();
     let record = cache.records.lookup(&request.http).await;
@@ -114,7 +117,8 @@ pub(super) async fn learn(cache: &Cache, request: &Arc<ClientRequest>, fetched: 
     fetched
 }
 
-/// Sends the request along its route. It has a timeout if there is a fallback: the node's stand-in for a registry login, or a peer's cache.
+/// Sends the request to a peer or the origin. The wait is cut short by a timeout only if something else can answer during an outage: this node's own
+/// response to a registry login, or a peer that has cached the URL.
 async fn send(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
@@ -130,7 +134,7 @@ async fn send(
         return request.origin.state.health.guard(fetch()).await;
     }
     let is_head = http.method == Method::HEAD;
-    // Look up the peers that have this URL only if the request has no distribution tree. Otherwise the tree leads to them.
+    // Ask the directory for peers that have cached this URL only if the request uses no distribution tree. A tree finds those peers itself.
     let has_no_tree = is_head || http.is_index() && !cache.records.may_collapse(http);
     let holders = if has_no_tree { cache.upstream.holders(request).await } else { Vec::new() };
     if is_head

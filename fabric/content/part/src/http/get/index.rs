@@ -19,7 +19,7 @@ use crate::http::cache::Cache;
 use crate::http::message::fetched::{Fetched, Head};
 use crate::http::request::ClientRequest;
 
-/// The memory that an index holds while it passes.
+/// Memory that is reserved to buffer an index while it streams to its client.
 pub(super) const INDEX_BYTES: u64 = 2 * CHUNK_LEN;
 
 /// An index that is being cached.
@@ -29,7 +29,7 @@ pub(super) struct Index {
     record: Record,
     from: FetchedFrom,
     head: Head,
-    /// Identifies the object, once its first chunk is stored.
+    /// The content id in the object's name: the body's digest if it fits in one chunk, or else random. `None` until the first chunk is stored.
     id: Option<Vec<u8>>,
     stored: u64,
     /// The received bytes that are not stored yet.
@@ -38,7 +38,7 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Returns the response with a body that fills the index as it is read. `record` still lacks its content.
+    /// Returns the response, with a body that is cached as the client reads it. `record` has no content id or length yet; both are set later.
     pub(super) async fn follow(
         cache: &Arc<Cache>,
         request: &Arc<ClientRequest>,
@@ -79,7 +79,8 @@ impl Index {
             .map(|body| Body::from_stream(stream::try_unfold((body.into_data_stream(), Some(index)), pass)))
     }
 
-    /// Stores the full chunks, and at the end the rest and the record. Returns `None` if nothing more is to be stored.
+    /// Stores the full chunks in the buffer. If `is_complete`, also stores the last chunk and the record.
+    /// Returns `None` once caching has finished or was abandoned.
     async fn store(mut self, is_complete: bool) -> Option<Self> {
         while self.buffer.len() as u64 > CHUNK_LEN {
             // The first chunk is stored before the whole content is known, so a long index gets a random id instead of its digest.
@@ -99,8 +100,8 @@ impl Index {
             .learn(&request, Occasion::Admission(&selection), head.evidence(request.arrival()), None)
             .await;
         let record = selection.record;
-        // Remove the old version of a long index without validators. Each request brings a new one, and they would evict other objects.
-        // Keep a version that still has a reader, because its download could not be resumed.
+        // Remove the old version of a multi-chunk index without validators. Each request stores another version, and together they would evict other
+        // objects. Keep a version that still has a reader, because that download could not be resumed.
         if let Some(old) = known.filter(|known| {
             known.object != record.object
                 && known.object.chunks() > 1
@@ -114,7 +115,8 @@ impl Index {
         None
     }
 
-    /// Stores the next chunk. Returns the record of a body that ends with it.
+    /// Stores the next chunk, and returns the record that the index would have if this chunk were its last.
+    /// Returns `None` if the index is too long to cache or the write fails.
     async fn store_chunk(&mut self) -> Option<Record> {
         let length = self.buffer.len().min(CHUNK_LEN as usize);
         let range = self.stored..self.stored + length as u64;

@@ -17,7 +17,8 @@ use crate::http::earlier;
 use crate::http::locator::lookahead;
 use crate::http::request::ClientRequest;
 
-/// Maximum number of misses for which a request may wait for another reader or take a body by name. Both can yield an outdated version.
+/// Maximum number of misses after which one request may still wait for another reader or take a body by name.
+/// Both can yield an outdated version and so another miss; the limit ends that loop.
 const MAX_SHARED_MISSES: usize = 2;
 
 /// The cause of a miss.
@@ -42,7 +43,7 @@ impl Miss {
         }
     }
 
-    /// Whether the origin has just refused to confirm the object of an entry.
+    /// Whether `entry` has the very object that the origin failed to confirm in the revalidation that caused this miss.
     pub(super) fn rules_out(&self, entry: &CacheEntry) -> bool {
         matches!(self, Self::Replaced { old, .. } | Self::Unconfirmed { old } if *old == entry.cached.selection.record.object)
     }
@@ -54,7 +55,7 @@ pub(super) struct Wait {
     pub(super) turn: Turn,
 }
 
-/// Returns the entry for a request.
+/// Returns the cached entry for a request: from its URL's record, or else from a body with the same digest under another URL.
 pub(super) async fn lookup(cache: &Cache, request: &ClientRequest) -> Option<CacheEntry> {
     match stored_record(cache, request).await {
         Some(record) => entry(cache, request, record).await,
@@ -62,7 +63,7 @@ pub(super) async fn lookup(cache: &Cache, request: &ClientRequest) -> Option<Cac
     }
 }
 
-/// Returns the request's variant among the records of its URL.
+/// Returns the record of the request's URL that matches its variant. If there is none, tries the cache keys of earlier releases.
 pub(super) async fn stored_record(cache: &Cache, request: &ClientRequest) -> Option<Arc<Record>> {
     match cache.records.lookup(&request.http).await {
         Some(record) => Some(record),
@@ -70,7 +71,7 @@ pub(super) async fn stored_record(cache: &Cache, request: &ClientRequest) -> Opt
     }
 }
 
-/// Returns the entry with the bytes of a record that a request wants. Returns `None` if only the origin can answer it.
+/// Selects the requested range of `record`, and looks up how much of it is cached. Returns `None` if only the origin can answer the request.
 pub(super) async fn entry(cache: &Cache, request: &ClientRequest, record: Arc<Record>) -> Option<CacheEntry> {
     let selection = decision::select(&request.http, &record.rebased(&request.http))?;
     let ranges = cache.locator.locate(request, &selection, lookahead(&selection)).await;
@@ -112,10 +113,12 @@ pub(super) fn next_phase(
     }
 }
 
-/// Takes the cache lock or waits for it, unless the request cannot share a response. `misses` counts its misses, including this one.
+/// Takes the cache lock or waits for its holder. A request that cannot share a response skips the lock and is sent upstream at once.
+/// `misses` is the number of times that this request has missed, including this time.
 pub(super) async fn lock(cache: &Cache, request: &ClientRequest, miss: Miss, misses: usize) -> Phase {
     let http = &request.http;
-    // After one useless wait for another reader, go straight to the origin, because it may send each user a different small body.
+    // From the request's second miss on, go straight to the origin if the body is small and the request has credentials. The origin may send each
+    // user a different body, so waiting for another reader would not help.
     let may_be_personal = matches!(&miss, Miss::Replaced { new, .. } if new.length <= MAX_UNSHARED_BYTES)
         && !http.is_anonymous();
     if misses > 1 && may_be_personal && request.origin.is_own() {

@@ -26,11 +26,12 @@ use crate::http::message::fetched::ResponseKind;
 use crate::http::request::ClientRequest;
 use crate::http::{delivery, slices};
 
-/// Additional wait for the cache lock by a peer's request, after a client's timeout has passed. It applies if the miss goes to another
-/// peer, because the response may then pass many levels of a distribution tree, each of which waits for the origin.
+/// Maximum additional time that a peer's request waits for the cache lock, after the usual `CLIENT_TIMEOUT` has passed.
+/// It applies only if this node fetches from another peer. The response may then pass many levels of a distribution tree, each of which waits for the
+/// origin.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
-/// Maximum wait for the first bytes of a private body that is served by name. The request is then revalidated with the origin, because
-/// the transfer may be another user's, and this client's credentials cannot be used to hedge it.
+/// Maximum wait for the first bytes of a private body that is served by name. After it, this node revalidates the request with the origin.
+/// The stalled transfer may belong to another user, and this client's credentials cannot be used to hedge it.
 const BY_NAME_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Runs the phases of a peer's request, from `phase` on.
@@ -68,7 +69,8 @@ pub(super) async fn run(
                 return Ok(answer);
             }
             Phase::Serve(response) => serve(cache, request, peer, response).await,
-            // Pass the response on unchanged. The peer can reach the origin, and decides itself whether to repeat the request there.
+            // Forward the uncacheable response as it is. The requesting peer can reach the origin, so it decides whether to fetch the body from
+            // there.
             Phase::Pass(fetched, reason)
                 if peer.can_fetch_directly && !slices::is_incomplete(request, &fetched) =>
             {
@@ -95,7 +97,7 @@ async fn look_up(
         ByName::Version(version) => entry_of_version(cache, request, version).await,
         ByName::Any | ByName::Never => lookup::lookup(cache, request).await,
     };
-    // Send the peer to the origin for a cached 404 or redirect that needs revalidation, because this node has no bytes to save it.
+    // Send the peer to the origin for a cached 404 or redirect that needs revalidation. It has no body, so this cache would save no traffic.
     if let (Some(Wait { miss, turn: Turn::Released }), Some(CacheEntry { cached, .. })) = (&wait, &entry)
         && peer.can_fetch_directly
         && request.origin.is_own()
@@ -107,7 +109,7 @@ async fn look_up(
     lookup::next_phase(cache, request, entry, wait)
 }
 
-/// Returns the entry of one version. The file may have been replaced since the peer's download began.
+/// Returns the entry for the `version` that a peer is downloading, even if the URL's record has been replaced since that download began.
 async fn entry_of_version(cache: &Cache, request: &ClientRequest, version: Digest) -> Option<CacheEntry> {
     let stored =
         lookup::stored_record(cache, request).await.filter(|record| record.body.version() == version);
@@ -120,7 +122,7 @@ async fn entry_of_version(cache: &Cache, request: &ClientRequest, version: Diges
     }
 }
 
-/// Serves an entry by name if the peer may have that. Otherwise the peer needs the same permission as a client.
+/// Serves an entry by name, without revalidation, if [`proof::for_peer`] allows that. Otherwise the peer's request is authorized like a client's.
 async fn check(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
@@ -130,7 +132,7 @@ async fn check(
     let cached = &candidate.entry.cached;
     let record = &cached.selection.record;
     let takes_any_version = peer.by_name == ByName::Any;
-    // Do not offer an incomplete entry by name, because this node would fetch the gaps of a version that nobody has confirmed.
+    // If the peer takes any version, do not offer an incomplete entry: this node would fetch the gaps of a version that may be outdated.
     let has_gaps_to_fetch = peer.role != Role::Holder && cached.coverage != Coverage::Complete;
     let is_useless =
         takes_any_version && (has_gaps_to_fetch || cache.records.is_superseded(&request.http, record).await);
@@ -159,7 +161,8 @@ async fn serve(
     let mut partial_object = None;
     match &mut response.source {
         Source::Client => return respond::serve(cache, request, response).await,
-        // The origin has confirmed this body, so drop the upstream peer's `Cache-Status`. The next node would read its `hit` as unconfirmed.
+        // The origin has confirmed this body, so drop the `Cache-Status` of the peer that supplies it. The requesting peer would take a `hit` in that
+        // header to mean that the body is unconfirmed.
         Source::Arriving(body) if proof.is_none() => body.cache_status.clear(),
         Source::Cache(ranges) if peer.role == Role::Holder && ranges.coverage == Coverage::Start => {
             partial_object = Some(ranges.verified.as_ref().unwrap_or(&record.object).clone());

@@ -15,9 +15,10 @@ use crate::http::request::ClientRequest;
 /// Maximum total time for retries. The default backoff allows four of them, within 1.5 seconds.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Calls `attempt` until the origin answers, or counts as down. Returns the last result.
+/// Calls `attempt` until the origin gives a response other than an outage error, and returns the last result.
+/// Gives up after [`TIMEOUT`], after an attempt that timed out, or if the origin is already known to fail for this URL.
 ///
-/// `error_response` returns the response in a result, if it says that the origin is unavailable.
+/// `error_response` returns `Some` with the HTTP response of a successful attempt if that response reports an outage, such as a 503.
 pub(in crate::http) async fn until_answered<T, F>(
     request: &ClientRequest,
     attempt: impl Fn() -> F,

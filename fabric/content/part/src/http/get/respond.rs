@@ -27,11 +27,12 @@ use crate::http::retry_policy::remedy_of_status;
 use crate::http::{delivery, slices};
 use crate::reply::from_copy;
 
-/// Maximum length of an uncacheable body that is taken from a peer.
+/// Maximum length of an uncacheable body that is buffered from a peer. A longer one is requested from the origin; see [`leave_peer`].
 const MAX_RELAYED: usize = 128 << 10;
 /// Maximum time to buffer an uncacheable body from a peer, before it is requested from the origin instead.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum wait for the origin while a peer's response is still open. A server that handles one request at a time would not answer.
+/// Maximum wait for the origin's response in [`leave_peer`].
+/// An origin that handles one request at a time would never answer, because it is still sending the same body to the peer.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A response from the cache, still without its body.
@@ -51,13 +52,13 @@ pub(super) enum Source {
     Arriving(Box<ArrivingBody>),
 }
 
-/// The body of a peer or of the origin, which is filling the cache.
+/// A response body that is still arriving from a peer or the origin, and is cached as it arrives.
 pub(super) struct ArrivingBody {
     pub(super) reader: BodyReader,
     pub(super) from: FetchedFrom,
-    /// Whether other sources must send some of the bytes.
+    /// Whether the peer sends only a part of the selected bytes, such as a stripe or a slice. The rest must come from other sources.
     pub(super) is_incomplete: bool,
-    /// The members of `Cache-Status` of a peer that sends the body by name.
+    /// The `Cache-Status` values from the peer, if it sends the body by name. They are added to this node's response.
     pub(super) cache_status: Vec<HeaderValue>,
 }
 
@@ -117,7 +118,8 @@ pub(super) async fn serve(cache: &Arc<Cache>, request: &Arc<ClientRequest>, serv
     Phase::Done(Ok(answer))
 }
 
-/// Answers a request whose bytes cannot be read or completed. Its status line has not been sent.
+/// Answers a request whose body failed to be read before the status line was sent, by relaying it to the origin.
+/// A digest mismatch gets a 502 instead, so that the client does not receive the wrong bytes unverified.
 pub(super) async fn recover(cache: &Cache, request: &Arc<ClientRequest>, error: ReadError) -> Answer {
     if matches!(error, ReadError::WrongDigest) {
         let response = (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response();
@@ -148,15 +150,16 @@ pub(super) async fn pass(
     Ok(delivery::bypass(request, fetched, reason))
 }
 
-/// Detaches an uncacheable response from its peer, because it could not be resumed if the peer failed. A short body is buffered, and a
-/// long one is requested from the origin. If that request fails, as it does for a single-use URL, the peer's response is returned.
+/// Makes an uncacheable response independent of the peer that relays it, because it could not be resumed if that peer failed.
+/// A short body is buffered, and a long one is requested again from the origin. If that request fails, as it does for a single-use URL, the peer's
+/// response is returned.
 async fn leave_peer(cache: &Cache, request: &ClientRequest, mut relayed: Fetched) -> Fetched {
     let status = relayed.response.status();
     if !status.is_success() || buffer(&mut relayed.response, MAX_RELAYED, RELAY_TIMEOUT).await.is_some() {
         return relayed;
     }
     let repeat = || async {
-        // Use a timeout that ignores freezes of this node. After a freeze, the peer may have closed its response, so it is no safe fallback.
+        // Do not count a freeze of this process toward the timeout. Expiry falls back to the peer's response, which may have been closed by then.
         let direct = running_time::timeout(DIRECT_TIMEOUT, cache.upstream.relay(request, Body::empty()));
         let remedy = match direct.await {
             Some(Ok(direct)) if direct.response.status() == status => return Ok(direct),

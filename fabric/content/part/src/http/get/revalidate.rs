@@ -19,7 +19,7 @@ use crate::http::message::fetched::Fetched;
 use crate::http::message::response::discard;
 use crate::http::request::ClientRequest;
 
-/// Maximum wait for the permit from a concurrent revalidation of the same client, for another range of the same URL.
+/// Maximum time that a range request waits for the same client's concurrent revalidation of the same URL, in order to use its permit.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An entry for which a request has no permission yet.
@@ -45,7 +45,7 @@ impl Candidate {
         }
     }
 
-    /// Serves the entry with its stored headers, and those of the client's permit.
+    /// Prepares a response that the origin has not just confirmed. It has the record's headers, those saved in the client's permit, and `Age`.
     pub(super) fn serve_by_proof(
         self,
         request: &ClientRequest,
@@ -80,7 +80,7 @@ impl Candidate {
     }
 }
 
-/// The origin's last response to the probes of a revalidation.
+/// The response that has decided a revalidation. A revalidation may send several requests, called probes, to the origin.
 pub(super) struct Probed {
     probe: Probe,
     pub(super) verdict: Verdict,
@@ -91,7 +91,7 @@ pub(super) struct Probed {
 pub(super) enum Revalidation {
     /// The client may have the cached bytes, with these headers.
     Confirmed(Permission, HeaderMap),
-    /// The origin's response also answers the client's own request, and is forwarded to the client.
+    /// The response to the probe is also a valid response to the client's own request, and is forwarded to the client.
     Forward(Fetched),
     /// The entry is no longer valid for this client, and the origin's response cannot be forwarded to it.
     Outdated(Fetched),
@@ -99,7 +99,8 @@ pub(super) enum Revalidation {
     Unavailable(Fetched),
 }
 
-/// Serves an entry if there is a proof for a hit.
+/// Returns [`Phase::Serve`] if a [`Proof`] allows a hit, and otherwise [`Phase::Revalidate`].
+/// An immutable URL whose TTL has passed is a hit only if it can be revalidated in the background.
 pub(super) async fn check(cache: &Arc<Cache>, request: &Arc<ClientRequest>, candidate: Candidate) -> Phase {
     let Some(permission) = cache.access.check(request, &candidate.entry.cached).await else {
         return Phase::Revalidate(candidate);
@@ -112,7 +113,7 @@ pub(super) async fn check(cache: &Arc<Cache>, request: &Arc<ClientRequest>, cand
     Phase::Serve(candidate.serve_by_proof(request, permission, Outcome::Hit))
 }
 
-/// Lets the origin decide whether the client gets an entry.
+/// Revalidates an entry: asks the origin whether the cached version is current and this client may read it. Returns the next phase.
 pub(super) async fn revalidate(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
@@ -181,7 +182,7 @@ async fn conclude(
                 Ok(new) if new.body != record.body => {
                     Phase::Lock(Miss::Replaced { old: record.object.clone(), new: new.body })
                 }
-                // After a refusal or a login page, bypass the peers, because they may not have seen it and would still serve the body.
+                // After a refusal or a login page, bypass the peers. The origin may not have refused them yet, so they could still serve the body.
                 // Exclude 304 and 416, which are no refusals: they answer the probe's own condition or range.
                 Err(_) if !matches!(status.as_u16(), 304 | 416) && request.origin.is_own() => {
                     Phase::FetchDirectly(Reason::Changed)
@@ -197,11 +198,12 @@ async fn conclude(
     if let Some(permission) = cache.access.check_outage(request, cached).await {
         return Phase::Serve(candidate.serve_by_proof(request, permission, Outcome::Stale(reason)));
     }
-    // Treat the failure as a miss if a peer is involved, because the peer may reach the origin, or may serve the request by its own rules.
+    // Return the failure only if the origin is configured here and no peer is sending the body. Otherwise treat it as a miss, because a peer may
+    // still reach the origin, or its configuration may allow a stale response.
     if request.origin.is_own() && candidate.arriving.is_none() { failure } else { unconfirmed() }
 }
 
-/// Like [`ask_origin`], for an entry that may be served stale. If the origin hangs, the revalidation goes on in the background.
+/// Like [`ask_origin`], but with a timeout, for an entry that may be served stale. After the timeout, the revalidation continues in the background.
 pub(super) async fn ask_origin_in_time(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,

@@ -92,7 +92,7 @@ pub(super) async fn store(
     Phase::Pass(Box::new(fetched), reason)
 }
 
-/// Lets a response fill its range of an object, while the client reads it.
+/// Writes a response's body into its range of the cached object while the client reads it, and stores the record.
 async fn store_bytes(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
@@ -138,7 +138,8 @@ async fn store_bytes(
     }
 }
 
-/// Whether a body could be truncated without an error. A peer sends `X-Cache` only for a body that it has found safe to cache.
+/// Whether a body could be cut short unnoticed, because only the closing of the origin's connection marks its end.
+/// A peer's body counts as such unless it has `X-Cache`, which a peer sends only for a body that it has found safe to cache.
 fn may_end_early(Fetched { response, from, .. }: &Fetched) -> bool {
     match from {
         FetchedFrom::Node(_) => !response.headers().contains_key(CACHE),
