@@ -1,4 +1,4 @@
-//! The HTTP origins of this node and of other nodes, and which of them a request is for.
+//! The HTTP origins that this node or other nodes have configured, and the lookups that find the origin for a request.
 
 mod elsewhere;
 pub(crate) mod metrics;
@@ -41,20 +41,20 @@ use elsewhere::OriginNote;
 use metrics::OriginMetrics;
 use registries::Patterns;
 
-/// An HTTP origin.
+/// An upstream HTTP server whose responses the node caches. It is in this node's configuration, or another node has published it.
 pub(crate) struct HttpOrigin {
     /// The origin's name, as in `/NAME/PATH`.
     pub(super) name: String,
     /// Identifies the origin in cache keys and between nodes. It is the same at all nodes that have the origin.
     pub(super) identity: Digest,
-    /// The identity in the cache keys of [earlier releases](super::earlier). It differs if the `url` has credentials.
+    /// The `identity` that [earlier releases](super::earlier) put in cache keys. It differs from today's if the `url` has credentials.
     pub(super) former_identity: Digest,
     /// Identifies the group of origins that share cached bodies with equal digests.
     group: Digest,
     pub(super) rules: Arc<Rules>,
     /// The CA that must have issued each client's certificate, if the origin demands one.
     pub(super) client_ca: Option<ClientCa>,
-    /// `None` if only other nodes have the origin.
+    /// The upstream server and the client for it. `None` if only other nodes have the origin in their configuration.
     pub(super) server: Option<Server>,
     /// The rack of the server, if the operator has named it.
     pub(super) rack: Option<Rack>,
@@ -63,7 +63,7 @@ pub(crate) struct HttpOrigin {
     pub(super) clock: WallClock,
 }
 
-/// The state of an origin that outlasts a reload.
+/// The state of an origin that outlasts a reload of the configuration.
 #[derive(Default)]
 pub(super) struct State {
     pub(super) metrics: Arc<OriginMetrics>,
@@ -74,24 +74,25 @@ pub(super) struct State {
     pub(super) refreshes: Arc<Refreshes>,
     /// The note for `smartswitch status` that responses were served stale.
     stale: Arc<Recent>,
-    /// The note for `smartswitch status` that the origin limits the node's rate.
+    /// The note for `smartswitch status` that the origin is rate-limiting this node's requests.
     rate_limit: Arc<Recent>,
-    /// The origin's last rate limit. A prefetch reads it to learn why a download has broken off, or why a response is stale.
+    /// The last rate limit that the origin has reported. A prefetch job reads it to learn why a download has failed, or why a response is stale.
     pub(super) last_rate_limit: Arc<LastRateLimit>,
     pub(super) limiter: Arc<Limiter>,
     /// Whether the disk has objects that release 0.1.0 has stored for this origin.
     pub(super) has_earlier_objects: OnceCell<bool>,
-    /// The last note that this process has written to disk for another node's origin. An equal one is not written at the next lookup.
+    /// The last [`OriginNote`] that this process has written to disk. It keeps each lookup of the origin from writing the same note again.
+    /// `None` if there was none, as for an origin in this node's configuration.
     last_note: Mutex<Option<OriginNote>>,
 }
 
-/// The origin that a request is for.
+/// The origin that a request is for, with the path and query to request from it.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(super) origin: Arc<HttpOrigin>,
     /// The path prefix under which this node serves the origin, such as `/NAME`.
     pub(super) front: String,
-    /// The path below the origin. Empty, or begins with a slash.
+    /// The request's path after `front`, relative to the origin's `url`. It is empty, or begins with a slash.
     pub(crate) path: String,
     pub(super) query: Option<String>,
 }
@@ -117,19 +118,21 @@ impl HttpOrigin {
         ));
     }
 
-    /// Whether `host`, in a request that uses the node as a proxy, names this origin's server.
+    /// Whether `host`, from a request that uses the node as a proxy, is the host in this origin's `url`.
+    /// `BUCKET.HOST` matches too if the origin has `host_of_client`.
     fn has_host(&self, host: &str) -> bool {
         let Some(Server { place, .. }) = &self.server else { return false };
         place.has_host(host) || self.rules.host_of_client && place.bucket(host).is_some()
     }
 
-    /// Like [`Self::has_host`], for one of the `node_names`. The port must be that in `url`, because another may belong to another service.
+    /// Whether `host` is `ALIAS` or `BUCKET.ALIAS`, where `ALIAS` is one of the origin's `node_names`. `BUCKET.HOST` matches too.
+    /// The port must be the one in the origin's `url`, because another port may belong to another service.
     fn has_alias(&self, host: &str) -> bool {
         self.server.as_ref().is_some_and(|server| server.place.has_port_of(host))
             && (self.rules.is_node_name(host) || self.bucket(host).is_some())
     }
 
-    /// Returns the bucket that a `Host` names.
+    /// Returns the S3 bucket in a virtual-hosted `Host` header, such as `BUCKET.HOST`.
     pub(super) fn bucket(&self, host: &str) -> Option<String> {
         self.rules.bucket(&self.server.as_ref()?.place, host)
     }
@@ -149,7 +152,7 @@ impl HttpOrigin {
 }
 
 impl Target {
-    /// Whether this node reaches the origin itself.
+    /// Whether the origin is in this node's configuration, so that requests need not go through another node.
     pub(crate) fn is_own(&self) -> bool {
         self.origin.is_own()
     }
@@ -167,17 +170,18 @@ impl Target {
         Arc::clone(&self.origin.state.responses)
     }
 
-    /// Returns the counters of the cache's outcomes for the origin.
+    /// Returns the origin's counters of requests by outcome, such as hit, miss or bypass.
     pub(crate) fn metrics(&self) -> Arc<OriginMetrics> {
         Arc::clone(&self.origin.state.metrics)
     }
 
-    /// Whether [`HttpOrigins::by_tarball`] has found this target for a URL.
+    /// Whether `uri`, the URL of this target, is for an npm tarball and lacks the `/NAME` prefix. See [`HttpOrigins::by_tarball`].
     pub(crate) fn is_bare_tarball(&self, uri: &Uri) -> bool {
         self.front.strip_prefix('/') == Some(npm::PUBLIC_REGISTRY) && self.path == uri.path()
     }
 
-    /// Returns the target of a URL whose path is that at the origin's server. `None` if the path is outside the origin.
+    /// Returns the target of a `uri` that has the path as the upstream server expects it, without a `/NAME` prefix.
+    /// `None` if that path is not below the origin's `url`, or if the origin is not in this node's configuration.
     fn at_server(origin: &Arc<HttpOrigin>, uri: &Uri) -> Option<Self> {
         let place = &origin.server.as_ref()?.place;
         let path = place.below(place.host(), uri.path())?;
@@ -189,12 +193,13 @@ impl Target {
     }
 }
 
-/// All HTTP origins.
+/// The table of the HTTP origins in this node's configuration. It also looks up the origins of other nodes in the directory.
 pub(crate) struct HttpOrigins {
     own: RwLock<BTreeMap<String, Arc<HttpOrigin>>>,
     patterns: RwLock<Vec<Patterns>>,
-    /// Requests of containerd for registries that no origin mirrors, and the last such registry.
+    /// The number of containerd's requests for registries that no origin mirrors.
     unlisted_requests: AtomicU64,
+    /// The note for `smartswitch status` about the last registry that containerd requested and that no origin mirrors.
     unlisted: Recent,
     states: Mutex<BTreeMap<String, Arc<State>>>,
     /// The response counters of all origins, including those that are folders.
@@ -203,9 +208,9 @@ pub(crate) struct HttpOrigins {
     clock: WallClock,
     budget: Budget,
     members: Arc<dyn Members>,
-    /// The identities of other nodes' origins, on this node's disk.
+    /// The [`OriginNote`]s about other nodes' origins, stored on this node's disk.
     noted: Descriptions,
-    /// When the directory was last searched for other HTTP origins than this node's only one, and whether it had any.
+    /// The time and the result of the last directory search by [`Self::may_have_other_than`].
     last_search: Mutex<Option<(Instant, bool)>>,
 }
 
@@ -296,7 +301,7 @@ impl HttpOrigins {
         self.dialer.received()
     }
 
-    /// Adds the traffic of all origins.
+    /// Adds the request and byte counts of all origins to `traffic`.
     pub(crate) fn add_to(&self, traffic: &mut Traffic) {
         traffic.origin_bytes += self.received();
         let states = self.states.lock();
@@ -318,7 +323,7 @@ impl HttpOrigins {
         self.responses.collect(metrics);
     }
 
-    /// Names the origins whose registries refuse the password in the `url`.
+    /// Returns a fault message for each configured origin whose registry refuses the password in the origin's `url`.
     pub(crate) fn faults(&self) -> Vec<String> {
         let is_refused = |origin: &&Arc<HttpOrigin>| {
             origin.server.as_ref().is_some_and(|server| server.login.is_refused())
@@ -332,7 +337,7 @@ impl HttpOrigins {
         self.own().values().filter(is_refused).map(fault).collect()
     }
 
-    /// Names the recent problems of requests: failures, stale responses, rate limits, and missing origins or routes.
+    /// Returns the recent problems for `smartswitch status`, such as failed requests, stale responses, rate limits and unreachable hosts.
     pub(crate) fn notes(&self) -> Vec<String> {
         let states = Vec::from_iter(self.states.lock().values().cloned());
         self.own()
@@ -351,7 +356,7 @@ impl HttpOrigins {
         self.own.read()
     }
 
-    /// Returns the origin with a name, of this node or else of another node.
+    /// Looks up the origin `name`: in this node's configuration, then by its `registries` patterns, then among the origins of other nodes.
     pub(super) fn named(&self, name: &str) -> Option<Arc<HttpOrigin>> {
         if let Some(origin) = self.own().get(name) {
             return Some(Arc::clone(origin));
@@ -359,12 +364,13 @@ impl HttpOrigins {
         self.matching(name).or_else(|| self.published(name))
     }
 
-    /// Finds the target of a request to an origin's own address.
+    /// Finds the target of a request to the `listen` address at which this node serves only the origin `name`. The path has no `/NAME` prefix.
     pub(crate) fn alone(&self, name: &str, uri: &Uri) -> Option<Target> {
         Some(Target::new(Arc::clone(self.own().get(name)?), String::new(), uri.path(), uri))
     }
 
-    /// Finds the target of a request that was sent to the server of the origin `name`. `None`: it is for another host or path there.
+    /// Finds the target of a request that a client has sent to the upstream server of the origin `name`, and that the switch has intercepted.
+    /// `host` is its `Host` header. Returns `None` if the request is for a host or path of that server that is not part of the origin.
     pub(crate) fn at_server(&self, name: &str, host: &str, uri: &Uri) -> Option<Target> {
         let origin = Arc::clone(self.own().get(name).filter(|_| uri.authority().is_none())?);
         let place = &origin.server.as_ref()?.place;
@@ -374,13 +380,13 @@ impl HttpOrigins {
             .then(|| Target::new(Arc::clone(&origin), front, path, uri))
     }
 
-    /// Finds the target of `/NAME/PATH`, unless the name `is_folder`.
+    /// Finds the target of `/NAME/PATH`. Returns `None` if `NAME` is unknown, or if `is_folder` says that it is a folder origin.
     pub(crate) fn by_path(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
         let (name, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
         Some(Target::new(self.named(&name)?, ["/", &name].concat(), path, uri))
     }
 
-    /// Finds the target of a tarball of npm's public registry, whose path lacks the origin's name.
+    /// Finds the target of a request for an npm tarball whose path lacks the `/NAME` prefix. It goes to the origin named [`npm::PUBLIC_REGISTRY`].
     pub(crate) fn by_tarball(&self, uri: &Uri) -> Option<Target> {
         if !npm::is_bare_tarball(uri.path()) {
             return None;
@@ -393,8 +399,8 @@ impl HttpOrigins {
         ))
     }
 
-    /// Finds the target of a path at the origin's own `host`, as clients of a proxy ask for it. `BUCKET.HOST` counts as `HOST`
-    /// if the origin gets the client's `Host`.
+    /// Finds the target of a request that uses the node as a proxy, by matching `host` and the path against each origin's `url`.
+    /// The `url` with the longest path wins. `BUCKET.HOST` matches `HOST` if the origin has `host_of_client`.
     pub(crate) fn by_host(&self, host: &str, uri: &Uri) -> Option<Target> {
         let own = self.own();
         own.values()
@@ -403,7 +409,8 @@ impl HttpOrigins {
             .min_by_key(|target| target.path.len())
     }
 
-    /// Like [`Self::by_host`], for `NAME` and `BUCKET.NAME` with one of the `node_names`. A name that fits several origins chooses none.
+    /// Like [`Self::by_host`], but for a `host` of the form `ALIAS` or `BUCKET.ALIAS`, where `ALIAS` is one of an origin's `node_names`.
+    /// Returns `None` if several origins match, because the request is then ambiguous.
     pub(crate) fn by_alias(&self, host: &str, uri: &Uri) -> Option<Target> {
         let own = self.own();
         let origins = own.values().filter(|origin| origin.has_alias(host));
@@ -412,7 +419,8 @@ impl HttpOrigins {
         targets.next().is_none().then_some(first)
     }
 
-    /// Returns the path in the origin `name` for a URL whose host is one of its `node_names`, or has a bucket.
+    /// Converts the `host` and `path` of a URL to a path within the origin `name`.
+    /// Returns `/BUCKET/PATH` if `host` names a bucket, `path` unchanged if `host` is one of the origin's `node_names`, and otherwise `None`.
     pub(crate) fn path_at_name(&self, name: &str, host: &str, path: &str) -> Option<String> {
         let origin = Arc::clone(self.own().get(name)?);
         match origin.bucket(host) {
@@ -421,7 +429,8 @@ impl HttpOrigins {
         }
     }
 
-    /// Whether the client of a proxy may mean an origin by `host`. With a `name`, only that origin counts.
+    /// Whether `host`, from a request that uses the node as a proxy, matches the `url` or the `node_names` of a configured origin.
+    /// If `name` is given, only that origin is checked.
     pub(crate) fn has_host(&self, name: Option<&str>, host: &str) -> bool {
         self.own()
             .values()

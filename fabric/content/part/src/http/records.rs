@@ -1,4 +1,5 @@
-//! The records of URLs and digests: in the store, and the most used ones decoded in memory.
+//! The cache's records. A [`Record`] is a cached response without its body, and its key stands for a URL or for a body's digest.
+//! Records are kept in the store. The most used ones are also kept decoded in memory.
 //!
 //! | module | contents |
 //! |---|---|
@@ -33,24 +34,25 @@ use tokio::time::Instant;
 use super::clock::{self, WallClock};
 use crate::tables::{Fill, NameTable, name_table};
 
-/// The memory for decoded records, and their usual number. A record with ten short headers takes about 3 KB.
+/// Maximum memory for decoded records. A record with ten short headers takes about 3 KB.
 const KNOWN_BYTES: u64 = 152 << 20;
+/// The estimated number of keys that fit in [`KNOWN_BYTES`]. It sizes the table of decoded records.
 const USUAL_KNOWN: usize = 50_000;
-/// The memory for each of the two tables of hints about URLs: `unshared` and `expected`.
+/// Maximum memory for each of the tables [`Records::unshared`] and [`Records::expected`].
 const HINT_BYTES: u64 = 12 << 20;
-/// The memory for the URLs of recent writes: about 20,000.
+/// Maximum memory for [`Records::written`]. It holds about 20,000 URLs.
 const WRITTEN_BYTES: u64 = 8 << 20;
-/// The memory of all tables when they are full.
+/// The total memory of the tables in [`Records`] when they are full.
 pub(crate) const RECORD_BYTES: u64 = KNOWN_BYTES + 2 * HINT_BYTES + WRITTEN_BYTES + MISSED_BYTES;
-/// The memory of a key's entry without names and records.
+/// The fixed memory overhead of one entry in [`Records::known`], excluding its key, chunk names and records.
 const ENTRY_BYTES: usize = 160;
 /// Maximum number of variants of one URL, such as those of different users. A further one replaces the oldest.
 const MAX_VARIANTS: usize = 64;
 
-/// The records of one key, the newest last. Each has the name of its chunk.
+/// The records of one key, the newest last. Each is paired with the name of the chunk in the store that holds the encoded record.
 type Variants = Arc<[(Name, Arc<Record>)]>;
 
-/// How long a key's listing is trusted to show that its body is stored. The body may be evicted later.
+/// How long [`Decoded::has_listed_body`] is trusted after the load. It is short, because the store may evict the body at any time.
 const LISTING_LIFETIME: Duration = Duration::from_secs(1);
 
 /// An entry in the table of decoded records.
@@ -61,15 +63,15 @@ struct Decoded {
     variants: Variants,
     /// Whether new records of the key are stored on disk or only in memory.
     keep: Keep,
-    /// The store's [epoch](Store::epoch) in which the stored records were last refreshed. It is `u64::MAX` before their first use.
+    /// The store's [epoch](Store::epoch) at the last [`Records::refresh`] of this entry. It is `u64::MAX` if there has been none.
     refreshed: AtomicU64,
-    /// Whether the load found neither records nor bytes below the key on disk.
+    /// Whether [`Records::load`] found neither records nor body chunks below the key on disk.
     is_new: bool,
-    /// Whether the load found the whole body of the key's only record on disk. [`Records::take_listed_body`] resets it.
+    /// Whether [`Records::load`] found exactly one record, and its whole body on disk. [`Records::take_listed_body`] resets it.
     has_listed_body: AtomicBool,
     decoded_at: Instant,
-    /// Set if the load may have missed a drive: the drives' [change count](fabric_store::DriveState::changes) at that time. The entry is
-    /// reloaded once that count differs.
+    /// `Some` if a drive was out of use while this entry was loaded, so that records may be missing. It holds the drives' [change
+    /// count](fabric_store::DriveState::changes) at that time. The entry is reloaded once that count changes.
     partial_in: Option<u64>,
     /// An [epoch](Purges::epoch) up to which no purge has outdated this entry.
     purge_epoch: AtomicU64,
@@ -115,15 +117,15 @@ pub(super) struct Records {
     known: Cache<Name, Known, ByMemory>,
     /// Locked while the variants of a key change. Holds the version number of the last record written, so that versions only grow.
     writing: Mutex<u64>,
-    /// URLs whose last body could not be shared between readers, and whether that request was anonymous.
+    /// URLs whose last response could not be shared between clients. The value says whether the request for that response was anonymous.
     unshared: NameTable<bool>,
     /// The digest in the last `HEAD` response for each URL.
     expected: NameTable<Sha256>,
-    /// The time of the last write to a URL through this node.
+    /// For each recently written URL, the time at which this node last saw a write request for it, such as a `PUT` or `DELETE`.
     written: NameTable<Instant>,
     pub(super) write_times: WriteTimes,
     pub(super) purges: Purges,
-    /// The invalidations that a drive may have missed.
+    /// The invalidations that were made while a drive was out of use, and that may still have to be written to it. See [`repair`].
     missed: RwLock<Missed>,
     /// Whether `missed` has entries. Lookups read this flag to avoid its lock.
     has_missed: AtomicBool,
@@ -162,18 +164,19 @@ impl Records {
         (0..variants.len()).rev().map(move |index| invalidated(&variants[index], missed))
     }
 
-    /// Returns the record that is the variant for a request.
+    /// Returns the newest record of the request's URL whose variant (secondary cache key) matches the request.
     pub(super) async fn lookup(&self, request: &Request) -> Option<Arc<Record>> {
         self.all(&request.key).await.find(|record| record.is_variant_for(request))
     }
 
-    /// Whether the last lookup of a key has found nothing on disk, not even bytes, and no record has been stored since.
+    /// Whether the disk had neither records nor body chunks for a key when it was loaded, and no record has been stored since.
+    /// Returns `false` if the key is not loaded.
     pub(super) fn is_new(&self, key: &Name) -> bool {
         self.known.peek(key).is_some_and(|known| known.value.is_new)
     }
 
-    /// Whether the store had all of a record's body when the record was loaded. It is `true` only once, for the request that has
-    /// caused that load, and saves it two lookups on disk.
+    /// Whether the store had the whole body of `record` when the record was loaded, less than [`LISTING_LIFETIME`] ago.
+    /// Returns `true` at most once for each load. That saves the request that caused the load two lookups on disk.
     pub(super) fn take_listed_body(&self, key: &Name, record: &Record) -> bool {
         self.known.peek(key).is_some_and(|known| {
             let Decoded { variants, has_listed_body, decoded_at, .. } = &known.value;
@@ -184,13 +187,14 @@ impl Records {
         })
     }
 
-    /// Stores the record of a response. A manifest is stored under its digest too, because clients may ask for it either way.
-    /// `began` is the time at which the request arrived. Nothing is stored if a purge has overtaken the request.
+    /// Stores the record of a response. A registry's manifest is also stored under its digest, because clients may request it by tag or by digest.
+    /// `began` is the time at which the request arrived. Nothing is stored if a purge of the key has begun since then.
     pub(super) async fn insert(&self, request: &Request, record: &Arc<Record>, began: Instant) {
         self.insert_in(None, request, record, began).await;
     }
 
-    /// Like [`Self::insert`]. A `keep` tells where this record and later ones of its key are stored.
+    /// Like [`Self::insert`], but `keep` chooses between disk and memory for this record and later ones of its key.
+    /// `keep` is ignored if the key already has records on disk.
     pub(super) async fn insert_in(
         &self,
         keep: Option<Keep>,
@@ -226,7 +230,8 @@ impl Records {
         }
     }
 
-    /// Amends the stored version of a record, whose access may have changed meanwhile. `began` is the time at which the request arrived.
+    /// Applies `amendment` to the request's record as it is stored now, provided that it still has the same body object as `record`.
+    /// The record is looked up again, because another request may have changed its access. `began` is the time at which the request arrived.
     pub(super) async fn amend(
         &self,
         request: &Request,
@@ -243,14 +248,16 @@ impl Records {
         }
     }
 
-    /// Whether an object is public at the URL from which it was fetched.
+    /// Whether the URL from which `object` was fetched has a public record for it, which means that anonymous clients may read it.
     pub(super) async fn is_public(&self, object: &Object) -> bool {
         let Some(key) = object.name.as_name().parent() else { return false };
         self.all(&key.to_name()).await.any(|record| record.is_public && record.object == *object)
     }
 
-    /// Whether a record is known to be outdated. Either a `HEAD` has returned another digest, under which its client would store the old
-    /// bytes, or the manifest of a tag was deleted by its digest.
+    /// Whether a record is known to be outdated. There are two cases:
+    ///
+    /// - The request's [expected](Self::expected) digest differs from the record's. The client would store the old bytes under the new digest.
+    /// - The record is a tag's public manifest, but the record under the manifest's digest is not public, as after a `DELETE` by digest.
     pub(super) async fn is_superseded(&self, request: &Request, record: &Record) -> bool {
         let Some(digest) = record.body.digest() else { return false };
         if self.expected(request).is_some_and(|expected| expected != digest) {
@@ -263,18 +270,19 @@ impl Records {
         self.all(&key).await.next().is_some_and(|by_digest| !by_digest.is_public)
     }
 
-    /// Notes a write to a URL. Its records are neither public nor confirmed until the origin confirms them again.
+    /// Invalidates a URL after a write request for it, such as a `PUT` or `DELETE`. Its records lose their public status and their
+    /// [confirmations](Record::confirmations), so the origin must be asked before they are served again.
     pub(super) async fn invalidate(&self, key: &Name) {
         self.written.insert(key.clone(), Instant::now());
         self.close(key, Access::Withdrawn, |_| true).await;
     }
 
-    /// Ends the confirmations of all variants of a URL, because its file may have changed.
+    /// Withdraws the access of each record of a URL that has [confirmations](Record::confirmations), because the origin's file may have changed.
     pub(super) async fn end_confirmations(&self, key: &Name) {
         self.mark(key, Access::Withdrawn, |known| !known.confirmations.is_empty(), None).await;
     }
 
-    /// Ends the lifetime of a record, so that the next request revalidates it.
+    /// Marks the public records of `key` that have the same body as `record` as stale, so that the next request revalidates them.
     pub(super) async fn expire(&self, key: &Name, record: &Record) {
         let drives = self.store.drive_state();
         self.mark(key, Access::Public(None), |known| known.is_public && known.body == record.body, None)
@@ -284,24 +292,26 @@ impl Records {
         }
     }
 
-    /// Ends the lifetimes of all variants of a URL.
+    /// Marks all public records of a URL as stale, so that the next request revalidates them.
     pub(super) async fn expire_all(&self, key: &Name) {
         self.mark(key, Access::Public(None), |known| known.is_public, None).await;
     }
 
-    /// Whether a URL is among the last ones that were written through this node.
+    /// Whether this node has seen a write request for a URL. It remembers only as many URLs as fit in [`WRITTEN_BYTES`].
     pub(super) fn was_written(&self, key: &Name) -> bool {
         self.written.contains_key(key)
     }
 
-    /// Invalidates a URL again if it was written after the request `began`, because that request's response may be the old version.
+    /// Invalidates a URL again if a write request for it came after `began`, the arrival of the read request whose response was just recorded.
+    /// That response may show the version from before the write.
     async fn invalidate_if_written(&self, key: &Name, began: Instant) {
         if self.written.peek(key).is_some_and(|written| written >= began) {
             Box::pin(self.mark(key, Access::Withdrawn, |_| true, None)).await;
         }
     }
 
-    /// Sets a non-public `access` on the chosen records of a key. On a drive that is out of use, all records of the key are invalidated later.
+    /// Sets a non-public `access` on the records of a key that `is_chosen` accepts.
+    /// If a drive is out of use, `is_chosen` cannot see its records. So an invalidation of all the key's records is [noted](Self::note_missed) too.
     async fn close(&self, key: &Name, access: Access, is_chosen: impl Fn(&Record) -> bool) {
         let drives = self.store.drive_state();
         self.mark(key, access, is_chosen, None).await;
@@ -330,9 +340,11 @@ impl Records {
         }
     }
 
-    /// Moves the records of a `former` key to `key`. Pinned ones are copied, because the pin is on the former key.
+    /// Moves the records of `former`, a URL's cache key in an [earlier release](super::earlier), to today's `key`.
+    /// Pinned records are copied instead, because the pin is on the former key.
     ///
-    /// A record that moves to another path needs a revalidation, because writes and purges in path style have not reached it.
+    /// If the keys have different paths, as when the bucket moves from the host into the path, the records must be revalidated.
+    /// The reason is that writes and purges of `/BUCKET/PATH` did not invalidate them under the former key.
     pub(super) async fn move_all(&self, former: &Name, key: &Name) {
         let began = Instant::now();
         if self.purges.has_run_since(former, self.purges.epoch()) {
@@ -366,8 +378,10 @@ impl Records {
         self.replace_in(None, key, new, outdated, None).await;
     }
 
-    /// Like [`Self::replace`]. `began` is the arrival of the request whose response has confirmed the `new` record. Nothing changes if a
-    /// purge has begun since. A record without such a response is a copy of a stored one, so it is left out while a purge runs.
+    /// Like [`Self::replace`], but with `keep` as in [`Self::insert_in`], and with a choice of how to guard against purges:
+    ///
+    /// - If `new` comes from a response, `began` is the time at which its request arrived. Nothing changes if a purge of the key has begun since.
+    /// - If `began` is `None`, `new` is derived from a stored record. It is added only if [`Self::may_rewrite`] allows it, so as not to undo a purge.
     async fn replace_in(
         &self,
         keep: Option<Keep>,
@@ -385,10 +399,11 @@ impl Records {
         let new = if began.is_some() || self.may_rewrite(key, &known.value) { new } else { None };
         let mut variants = known.value.variants.to_vec();
         let former = known.value.keep;
-        // Ignore the requested `keep` if the key has records on disk, because this node may have bytes for them.
+        // Ignore the requested `keep` if the key has records on disk, because the disk may also hold body chunks that need those records.
         let may_move = variants.is_empty() || former == Keep::Memory;
         let keep = if may_move { keep.unwrap_or(former) } else { former };
-        // Do not rewrite a known record, unless its `keep` changes or it has left the store's memory, and so perhaps the disk.
+        // Do not write `new` again if it is already stored, unless `keep` changes or the store has evicted it from memory.
+        // After such an eviction it may be gone from the disk too.
         let is_kept = |(name, known): &(Name, Arc<Record>)| {
             new.is_some_and(|new| Arc::ptr_eq(new, known))
                 && keep == former
@@ -406,7 +421,7 @@ impl Records {
         self.known.insert(key.clone(), decoded.tracked());
     }
 
-    /// Stores a record under a new name. `version` is the content of [`Self::writing`].
+    /// Stores a record as a chunk whose name has the next version number. `version` is the locked value of [`Self::writing`].
     fn put(
         &self,
         key: &Name,
@@ -426,7 +441,8 @@ impl Records {
         *last
     }
 
-    /// Notes the beginning of a purge. Call it before the store is listed, because the purge must find each record that is stored earlier.
+    /// Registers the start of a purge. Call it before the purge lists the store: records written before this call are then in the listing, and
+    /// requests that arrived before it can no longer store theirs.
     pub(super) fn begin_purge(&self, scope: Scope, timing: PurgeTiming) -> RunningPurge<'_> {
         let _writing = self.writing.lock();
         self.purges.begin(scope, timing, clock::now())
@@ -442,7 +458,8 @@ impl Records {
         self.known.retain(|_, _| false);
     }
 
-    /// Drops idle records from memory. Those in the store's memory stay, because they can serve without a disk.
+    /// Drops the decoded records of keys that were not used since the last sweep.
+    /// A key stays if the store has one of its records in memory, so that it can still be served without reading the disk.
     pub(super) fn sweep(&self) {
         self.known.retain(|_, known| {
             known.take_use()
@@ -450,7 +467,7 @@ impl Records {
         });
     }
 
-    /// Notes whether the body of a request could be shared between readers.
+    /// Notes whether the response to `request` could be shared with other clients. [`Self::may_collapse`] reads the result.
     pub(super) fn set_collapsible(&self, request: &Request, is_collapsible: bool) {
         if is_collapsible {
             self.unshared.remove(&request.key);
@@ -459,7 +476,8 @@ impl Records {
         }
     }
 
-    /// Whether the readers of a URL may gain by waiting for each other, or by asking a peer to fetch it.
+    /// Whether it is worth collapsing `request` with concurrent ones for its URL, or asking a peer to fetch the URL.
+    /// Returns `false` if the URL's last response could not be shared, and its request was of the same kind: both anonymous, or both not.
     pub(super) fn may_collapse(&self, request: &Request) -> bool {
         self.unshared.get(&request.key) != Some(request.is_anonymous())
     }
@@ -471,13 +489,14 @@ impl Records {
         }
     }
 
-    /// Returns the digest that is known before the response: from the path, or from a `HEAD`.
+    /// Returns the digest that the response's body is expected to have: the one in the request's path, or else that of the URL's last `HEAD`
+    /// response.
     pub(super) fn expected(&self, request: &Request) -> Option<Sha256> {
         request.digest().or_else(|| self.expected.get(&request.key))
     }
 }
 
-/// Returns a stored record, with its access withdrawn if the invalidation that its drive has `missed` covers it.
+/// Returns a stored record, with its access withdrawn if `missed` covers it. `missed` is an invalidation made while a drive was out of use.
 fn invalidated((name, record): &(Name, Arc<Record>), missed: Option<Invalidation>) -> Arc<Record> {
     let record = Arc::clone(record);
     if missed.is_some_and(|missed| missed.covers(name, &record)) {

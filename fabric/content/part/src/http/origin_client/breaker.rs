@@ -1,7 +1,7 @@
 //! A circuit breaker for connections to hosts that drop this node's packets.
 //!
-//! It serves registries. containerd sends each request of a pull to its mirror first, and pulls directly only after a failure.
-//! Clients of other origins have no such fallback, and a quick failure would only use up their retries.
+//! Only registry origins use it. containerd sends each request of a pull to its mirror, this node, first, and pulls directly only after a failure.
+//! So a quick failure speeds up the pull. Clients of other origins have no such fallback, and a quick failure would only use up their retries.
 //!
 //! After a timeout, connections are still attempted, but requests wait only briefly for them. So a host that recovers is used at once.
 
@@ -16,7 +16,8 @@ use tokio::time::{Instant, timeout};
 
 use super::recent::Recent;
 
-/// Minimum duration of a failed attempt that counts as a timeout, whatever its error. A refusal comes sooner, and needs no breaker.
+/// A connection attempt that fails after at least this time counts as a timeout, whatever its error.
+/// A faster failure, such as a refused connection, hardly delays clients, so it does not open the breaker.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a host counts as *silent* after a connection attempt has timed out.
 const SILENCE_TTL: Duration = Duration::from_secs(60);
@@ -24,7 +25,7 @@ const SILENCE_TTL: Duration = Duration::from_secs(60);
 const MIN_WAIT: Duration = Duration::from_millis(100);
 /// Maximum time that a request waits for a connection to a silent host.
 const MAX_WAIT: Duration = Duration::from_millis(500);
-/// Maximum number of attempts to reach silent hosts at a time. Further requests fail at once.
+/// Maximum number of concurrent connection attempts to silent hosts. Further requests for these hosts fail at once.
 const MAX_PROBES: usize = 64;
 /// Maximum number of hosts that are remembered. A registry has a few: itself, its token server, its CDN, or a proxy.
 const MAX_HOSTS: usize = 16;
@@ -42,7 +43,8 @@ impl Breaker {
         Self { hosts: Cache::new(MAX_HOSTS), probes: Arc::new(Semaphore::new(MAX_PROBES)), problem }
     }
 
-    /// Runs an attempt to connect to `name`. If that host is silent, fails early, and lets the attempt go on in the background.
+    /// Runs an attempt to connect to `name`, which is `HOST:PORT`. If that host is silent, waits at most [`MAX_WAIT`] and then fails.
+    /// The attempt continues in the background, so that the breaker learns when the host recovers.
     pub(super) async fn guard<T: Send + 'static>(
         &self,
         name: &str,
@@ -81,7 +83,7 @@ struct History {
     connected: Option<Instant>,
     /// How long it took to establish the last connection.
     connect_time: Duration,
-    /// When an attempt last timed out, if no other one has succeeded since its start.
+    /// When an attempt last timed out. `None` if none has, or if a connection has been established since that attempt began.
     timed_out: Option<Instant>,
     /// The error of the attempt in `timed_out`, such as a DNS failure. `None` for a plain timeout.
     cause: Option<String>,

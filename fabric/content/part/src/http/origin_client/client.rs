@@ -20,7 +20,7 @@ use crate::http::message::rate_limit::LastRateLimit;
 use crate::http::message::spelling::Spelling;
 use crate::trace;
 
-/// How long an upload or a transfer may stand still.
+/// Maximum time for which an upload or a download may make no progress.
 pub(crate) const STALL: Duration = fabric_content::read::STALL;
 
 /// Marks a response whose body is delimited by the end of its connection, so that truncation cannot be detected.
@@ -33,7 +33,8 @@ pub(crate) struct Outgoing {
     pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,
     pub(crate) spelling: Spelling,
-    /// Whether the URL is that of a page or a manifest, not of a file. Such responses are short, so they may share an HTTP/2 connection.
+    /// Whether the request is for metadata, such as an index page or a manifest, and not for a file or blob.
+    /// Such responses are short, so they may share an HTTP/2 connection.
     pub(crate) is_metadata: bool,
 }
 
@@ -45,11 +46,12 @@ impl Outgoing {
 
 /// Creates the transports to origins. The simulation has its own implementation.
 pub(crate) trait Dialer: Send + Sync {
-    /// Returns the transport for one origin. Its bodies pass `limiter`, and its buffers count against `budget`.
+    /// Returns the transport for one origin. `limiter` limits the bandwidth of its response bodies, and its buffers count against the memory
+    /// `budget`.
     fn transport(&self, origin: &WebOrigin, limiter: Arc<Limiter>, budget: Budget) -> Box<dyn Transport>;
     /// Returns the bytes that all origins have sent, headers included.
     fn received(&self) -> u64;
-    /// Describes the last host that has recently dropped this node's packets.
+    /// Returns the note for `smartswitch status` about the last host to which connections have timed out, if that was recent.
     fn silent_host(&self) -> Option<String>;
 }
 
@@ -67,14 +69,14 @@ pub(crate) trait Transport: Send + Sync {
 pub(crate) struct Client {
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) budget: Arc<OriginBudget>,
-    /// The note for `smartswitch status` that the origin limits the node's rate.
+    /// The note for `smartswitch status` that the origin is rate-limiting this node's requests.
     pub(crate) rate_limit: Arc<Recent>,
     pub(crate) last_rate_limit: Arc<LastRateLimit>,
     pub(crate) clock: WallClock,
 }
 
 impl Client {
-    /// Sends a request as it is, and notes if the response asks for a pause.
+    /// Sends a request unchanged. After a 429 or 503 it notes that the origin is overloaded, which pauses background revalidations.
     pub(crate) async fn send(&self, outgoing: &Outgoing, body: Body) -> Result<Response, UpstreamError> {
         let context = trace::origin_request(&outgoing.method, &outgoing.uri);
         let note_failure = |error: &UpstreamError| trace::note_error(&context, error.reason().name(), "");

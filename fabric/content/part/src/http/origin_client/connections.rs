@@ -1,6 +1,6 @@
 //! The connections to an origin. Short responses share an HTTP/2 connection, if the server offers that with TLS.
 //!
-//! All others get an HTTP/1.1 connection each, because CDNs and object stores limit the throughput of a connection.
+//! Each other request gets an HTTP/1.1 connection to itself, because CDNs and object stores limit the throughput of a connection.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::http::message::error::UpstreamError;
 use crate::http::message::response::{counted, holding, respond};
 use crate::http::message::spelling::Spelling;
 
-/// How long an origin may take to answer a request without a body. A client that leaves earlier ends the request.
+/// Maximum time to wait for the response headers if the request has no body. The request is cancelled earlier if its client disconnects.
 const ANSWER: Duration = Duration::from_secs(600);
 /// How long an upload waits for `100 Continue`. Some servers never send it.
 const CONTINUE: Duration = Duration::from_secs(3);
@@ -41,7 +41,8 @@ const IDLE: Duration = Duration::from_secs(60);
 const MAX_STREAMS: u32 = 16;
 /// Bytes that one HTTP/2 stream may have in flight. The connection has capacity for all streams, so that slow readers stop no others.
 const WINDOW: u32 = 8 << 20;
-/// Minimum free memory in the budget for using large buffers, so that requests to an origin that hangs cannot starve the node's readers.
+/// Minimum free memory in the budget for a request to get large buffers. With less, requests use small buffers, so that those waiting for a hanging
+/// origin cannot take the memory that the node needs to serve other clients.
 const MIN_AVAILABLE: u64 = 64 << 20;
 /// The memory of an HTTP/1.1 exchange with hyper's default buffers of 408 KiB: one in the connection, and two on the way to the client.
 const LARGE_BUFFERS: u64 = 3 * (408 << 10);
@@ -54,7 +55,7 @@ type Pool = legacy::Client<HttpsConnector<Route>, Body>;
 struct Connections {
     any_version: Pool,
     version_1: Pool,
-    /// HTTP/1.1 with small buffers, which need no reservation.
+    /// The pool of HTTP/1.1 connections with small buffers. It is used when memory is short, because it reserves none from `budget`.
     small: Pool,
     budget: Budget,
     streams: Arc<Semaphore>,
@@ -96,7 +97,7 @@ impl Connections {
         pool.http2_keep_alive_interval(KEEP_ALIVE);
         // Skip invalid headers instead of failing the response, because metadata keys may have characters that header names forbid.
         pool.http1_max_headers(MAX_HEADERS).http1_ignore_invalid_headers_in_responses(true);
-        // Accept folded lines and a space before the colon, because the setting above would otherwise drop such headers.
+        // Accept folded lines and a space before the colon, because such headers would otherwise count as invalid and be skipped silently.
         pool.http1_allow_spaces_after_header_name_in_responses(true);
         pool.http1_allow_obsolete_multiline_headers_in_responses(true);
         pool.http1_preserve_header_case(true);
@@ -189,7 +190,7 @@ impl Connections {
         Ok(response)
     }
 
-    /// Prepares a request without TLS for its proxy, if it has one.
+    /// Adapts a plain `http` request for the proxy that it goes through, if any: adds the proxy's credentials, and keeps the bucket in the host name.
     fn address_proxy(&self, request: &mut Request<Body>) -> Option<()> {
         let proxy = self.proxies.intercept(request.uri())?;
         if let Some(login) = proxy.basic_auth() {
@@ -205,7 +206,8 @@ impl Connections {
     }
 }
 
-/// If `expects`, delays the body until the [`Notify`] fires or [`CONTINUE`] passes. hyper sends the client `100 Continue` at the first read.
+/// If `expects` (the request has an `Expect` header), delays reading `body` until the returned [`Notify`] fires or [`CONTINUE`] has passed.
+/// hyper sends `100 Continue` to the client at the first read, so the delay makes the client wait for the upstream's `100 Continue`.
 pub(crate) fn after_continue(body: Body, expects: bool) -> (Body, Arc<Notify>) {
     let go_on = Arc::new(Notify::new());
     let signal = Arc::clone(&go_on);

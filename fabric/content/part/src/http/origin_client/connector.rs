@@ -27,14 +27,15 @@ use super::breaker::Breaker;
 use super::recent::Recent;
 use super::{dial, trust};
 
-/// How long each address of an origin or a proxy may take to accept a connection. A full backlog delays that by seconds.
+/// Timeout for connecting to one address of an origin or a proxy. It is long, because a server's full listen backlog delays a connection by seconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Like [`CONNECT_TIMEOUT`], for a registry. It is short, because containerd falls back to a direct pull once the node has failed.
 const REGISTRY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Idle time before a keep-alive probe, for TCP and for HTTP/2.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
-/// Opens the connection below an origin's own TLS. The connection to a proxy may have TLS too.
+/// A service that opens a TCP connection to an origin, directly or through a proxy.
+/// It adds TLS only for an `https` proxy. The caller adds the TLS session with the origin on top.
 pub(crate) type Route = BoxCloneSyncService<Uri, Stream, BoxError>;
 type Stream = MaybeHttpsStream<TokioIo<Counted>>;
 
@@ -70,12 +71,13 @@ impl Connector {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// Begins a connector that adds TLS for `https` URLs.
+    /// Returns a builder for a connector that adds TLS for `https` URLs, with the machine's CA certificates.
     pub(crate) fn tls(&self) -> HttpsConnectorBuilder<WantsProtocols1> {
         HttpsConnectorBuilder::new().with_tls_config((*self.tls).clone()).https_or_http()
     }
 
-    /// Returns the route to origins with these proxies. A proxy gets `CONNECT` for `https` URLs, and whole URLs otherwise.
+    /// Returns a [`Route`] that connects through the proxy that `proxies` selects for a URL, or directly if there is none.
+    /// For an `https` URL it opens a `CONNECT` tunnel. For an `http` URL the proxy gets requests with absolute URLs.
     pub(crate) fn route(&self, proxies: Arc<Matcher>) -> Route {
         let connector = self.clone();
         BoxCloneSyncService::new(service_fn(move |origin: Uri| {
@@ -136,7 +138,7 @@ async fn resolve_and_connect(host: String, port: u16, within: Duration) -> io::R
 #[derive(Debug, thiserror::Error)]
 #[error("proxy {proxy}")]
 struct ProxyError {
-    /// Its URL, without the password.
+    /// The proxy's URL, without the password.
     proxy: Uri,
     source: BoxError,
 }

@@ -12,7 +12,8 @@ use tokio::time::{sleep, timeout};
 /// How long an attempt to connect runs alone, before the next address is tried too.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Connects to the first address that answers `within` the given time. IPv4 and IPv6 take turns, as in RFC 8305.
+/// Returns the first connection that succeeds. Attempts start at most [`ATTEMPT_DELAY`] apart, and each has the timeout `within`.
+/// IPv4 and IPv6 addresses alternate, as in RFC 8305 (Happy Eyeballs).
 pub(super) async fn connect(
     addresses: impl IntoIterator<Item = SocketAddr>,
     within: Duration,

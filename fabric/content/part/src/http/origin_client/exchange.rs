@@ -1,5 +1,5 @@
-//! A request to the origin, with the origin's rules applied: redirects are followed, links in headers lead to the node, and a digest stands in
-//! `Repr-Digest`. So nodes without the origin need no rules to cache the response.
+//! Sends a request to the origin and applies the origin's rules: it follows redirects, rewrites links in headers to point at the node, and puts the
+//! body's digest in `Repr-Digest`. So a node that lacks the origin's configuration can cache the response without knowing the rules.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,7 +41,7 @@ const MAX_ERROR: usize = 8 << 10;
 /// Maximum time to buffer a manifest for hashing, or an S3 error body for adding advice.
 const BUFFER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The server of an origin that this node has in its configuration.
+/// The upstream server of an origin in this node's configuration: the client for it, and what the node has learned about it.
 pub(crate) struct Server {
     pub(crate) place: Place,
     client: Client,
@@ -49,20 +49,20 @@ pub(crate) struct Server {
     pub(crate) parallel: ConnectionLimit,
     /// The time at which each repository last refused an anonymous request of the node.
     pub(crate) private: Cache<String, Instant>,
-    /// The last check whether a repository is public, by the [fingerprint](Request::repository_fingerprint) of the pull that caused it,
-    /// and by whether it was for a manifest. A registry may show manifests to anybody, but not their blobs.
+    /// The last check of whether each repository is public. The key is the [fingerprint](Request::repository_fingerprint) of the pull that caused the
+    /// check, and whether that pull was for a manifest. Manifests and blobs are checked separately, because a registry may protect only blobs.
     pub(crate) checks: Cache<(Digest, bool), Arc<PublicCheck>>,
     /// Whether the registry refuses the `HEAD` of a blob that it serves, as ECR Public does.
     pub(crate) refuses_head: AtomicBool,
-    /// The challenge of a registry that wants a password with each request.
+    /// The registry's `WWW-Authenticate: Basic` challenge, once it has sent one. Such a registry wants a password with each request, not a token.
     pub(crate) basic_challenge: OnceLock<HeaderValue>,
     /// Whether the origin has [asked for passwords](fabric_web::credentials::Demand).
     pub(crate) wants_passwords: AtomicBool,
-    /// The advice for the last bucket that was requested in the wrong region.
+    /// The note for `smartswitch status` about the last S3 bucket that was requested in the wrong region.
     pub(crate) wrong_region: Recent,
     /// The advice for `smartswitch status` after a request has run into a forwarding [loop](loops).
     pub(crate) looping: Recent,
-    /// Limits the requests that wait for the headers of a response.
+    /// Limits the number of requests that are waiting for the origin's response headers to [`MAX_WAITING`].
     waiting: Semaphore,
     /// Whether a redirect that the node does not follow has been logged. Only the first one is.
     has_told_redirect: AtomicBool,
@@ -81,9 +81,9 @@ pub(crate) struct PublicCheck {
 pub(crate) struct Sender<'a> {
     /// The client's address.
     pub(crate) address: IpAddr,
-    /// The case of the client's header names.
+    /// The upper and lower case in which the client wrote its header names.
     pub(crate) spelling: &'a Spelling,
-    /// Whether the node gets a registry's token itself, even without a password.
+    /// Whether the node fetches a registry token for this request even if the origin's `url` has no password. The token is then anonymous.
     pub(crate) logs_in: bool,
 }
 
@@ -106,7 +106,7 @@ impl Server {
         }
     }
 
-    /// Sends a request for the URL of `request`.
+    /// Sends `method`, `headers` and `body` to the upstream URL of `request`, and returns the response with the origin's rules applied.
     pub(crate) async fn exchange(
         &self,
         request: &Request,
@@ -189,7 +189,7 @@ impl Server {
         {
             self.basic_challenge.get_or_init(|| challenge.clone());
         }
-        // Do not record the header case of a 304: it lacks most headers, so its list must not replace the one in the record.
+        // Do not record the case of a 304's header names. A 304 lacks most headers, so its names must not replace those in the cached record.
         if response.status() != StatusCode::NOT_MODIFIED {
             Box::pin(spelling::record(&mut response)).await;
         }
@@ -200,13 +200,15 @@ impl Server {
             Box::pin(self.advise(&mut response, advice)).await;
         }
         if response.status() == StatusCode::OK && request.is_page() {
-            // Remove the length, so that the page is cached as an index: whole, and with the `Link` to its next page.
+            // Remove `Content-Length`, so that the cache treats the page as an index. An index is stored whole, with its `Link` header for
+            // pagination.
             response.headers_mut().remove(header::CONTENT_LENGTH);
         }
         response
     }
 
-    /// Adds advice to an S3 error body. `smartswitch status` shows it too, because the response to a `HEAD` has no body.
+    /// Adds `advice` about the bucket's region to an S3 error body. Also notes it for `smartswitch status`, because the response to a `HEAD` has no
+    /// body.
     async fn advise(&self, response: &mut Response, advice: String) {
         if let Some(error) = buffer(response, MAX_ERROR, BUFFER_TIMEOUT)
             .await
@@ -241,7 +243,7 @@ impl Server {
         }
     }
 
-    /// Follows the redirects of a response, and finds the digest of its body.
+    /// Follows the redirects of a response, and sets `Repr-Digest` on the final response if the digest of its body can be found.
     async fn complete(
         &self,
         rules: &Rules,
@@ -319,7 +321,7 @@ impl Server {
     }
 }
 
-/// Returns the length of the whole body.
+/// Returns the length of the whole file, even for a range response: the total in `Content-Range`, or else `Content-Length`.
 fn length(response: &HeaderMap) -> Option<u64> {
     match response.typed_get::<ContentRange>() {
         Some(range) => range.bytes_len(),

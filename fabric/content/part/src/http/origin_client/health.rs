@@ -10,10 +10,11 @@ use crate::http::message::error::UpstreamError;
 
 /// How long a request waits for the origin if the cache could answer in its place.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// While the origin hangs, one request in each `PROBE_INTERVAL` tries it, and waits for `PROBE_TIMEOUT`.
+/// While the origin hangs, only one request in each such interval is sent to it, as a probe. The others fail at once.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a probe waits for an origin that hangs.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
-/// Maximum time for a request that no client waits for, including its body.
+/// Maximum duration of a background request, for which no client waits. It includes reading the response body.
 pub(crate) const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The reason why [`Health::watch`] has returned without a result.
@@ -34,7 +35,8 @@ impl From<Silence> for UpstreamError {
 #[derive(Default)]
 pub(crate) struct Health {
     responses: AtomicU64,
-    /// The value of `responses` that a timed-out request was waiting for. The origin counts as hanging until `responses` reaches it.
+    /// One more than the value of `responses` at the start of the latest request that timed out or failed slowly.
+    /// The origin counts as hanging until `responses` reaches this value, that is, until any response arrives.
     overdue: AtomicU64,
     last_probe: Mutex<Option<Instant>>,
 }
@@ -45,7 +47,8 @@ impl Health {
         self.responses.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Runs a request to the origin with a timeout. After the timeout it goes on in the background, so that a late refusal still counts.
+    /// Runs a request to the origin with a timeout, or fails at once if the origin hangs and no probe is due.
+    /// After a timeout the request continues in the background, so that the cache still learns if the origin denies access.
     pub(crate) async fn guard<T: Send + 'static>(
         &self,
         request: impl Future<Output = Result<T, UpstreamError>> + Send + 'static,
@@ -59,7 +62,7 @@ impl Health {
         })
     }
 
-    /// Polls a request to the origin until a timeout. The caller can then complete it in the background.
+    /// Like [`Self::guard`], but only borrows the request. After a timeout the caller decides whether to complete it in the background.
     pub(crate) async fn watch<T>(
         &self,
         request: &mut (impl Future<Output = Result<T, UpstreamError>> + Unpin),

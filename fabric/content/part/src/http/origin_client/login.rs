@@ -1,4 +1,4 @@
-//! The node as a client of a registry. It gets pull tokens and keeps them until they expire. No client ever sees one.
+//! The node's own login to a registry. It fetches pull tokens and caches them until they expire. It never passes them to the node's clients.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -28,7 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The login to one registry: with the password in its `url`, or else as an anonymous user.
 pub(crate) struct Login {
     place: Place,
-    /// The challenge at `/v2/`. It is `None` for a registry that takes the password with each request.
+    /// The token challenge (`WWW-Authenticate`) in the registry's response to `GET /v2/`.
+    /// It holds `None` if the registry sent none. The password is then sent with each request.
     challenge: OnceCell<Option<Challenge>>,
     /// The token for each scope.
     tokens: Cache<String, Issued>,
@@ -60,7 +61,8 @@ impl Login {
         self.is_refused.load(Ordering::Relaxed)
     }
 
-    /// Sends a request. A pull gets the node's `Authorization`, and a new token if the registry demands one.
+    /// Sends a request to the registry. If it is a pull, adds the node's token or password as `Authorization`.
+    /// If the registry answers 401 with a token challenge, fetches a new token and retries once.
     pub(crate) async fn send(
         &self,
         client: &Client,
@@ -89,8 +91,8 @@ impl Login {
         client.send(request, Body::empty()).await
     }
 
-    /// Returns the `Authorization` for the first attempt. With a password it does not wait for a challenge, because a registry may answer
-    /// an anonymous request for a private image with 404.
+    /// Returns the `Authorization` with which [`Self::send`] first sends a pull, before any 401. `None` sends the pull anonymously.
+    /// If the node has a password, it logs in beforehand, because a registry may answer an anonymous request for a private image with 404, not 401.
     async fn first_authorization(
         &self,
         client: &Client,
@@ -115,7 +117,7 @@ impl Login {
         }
     }
 
-    /// Returns the token for a scope, or `None` if it is refused. Concurrent pulls share one request to the token server.
+    /// Returns the token for a scope, or `None` if the token server refuses to issue one. Concurrent pulls share one request to the token server.
     async fn token(
         &self,
         client: &Client,
@@ -159,7 +161,7 @@ async fn in_time<T>(step: impl Future<Output = Result<T, UpstreamError>>) -> Res
     timeout(TIMEOUT, step).await.unwrap_or(Err(UpstreamError::Timeout(TIMEOUT)))
 }
 
-/// Sends one request of a login, with the `User-Agent` and `Via` of the `pull` that needs it.
+/// Sends a `GET` that is part of a login, to `/v2/` or to the token server. Copies `User-Agent` and `Via` from the `pull` that needs the login.
 async fn get(
     client: &Client,
     pull: &Outgoing,

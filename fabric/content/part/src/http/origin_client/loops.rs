@@ -1,6 +1,7 @@
-//! Finds origins whose `url` leads back to a node. That happens if DNS points a store's name at the nodes, and the nodes use that DNS too.
+//! Finds origins whose `url` leads back to a node. That happens if DNS points an object store's host name at the nodes, so that clients use the
+//! cache, and the nodes use the same DNS.
 //!
-//! A node finds its own address by resolving the name. It learns of a loop through other nodes from the [`response`] that ends the loop.
+//! A node detects a loop to itself by resolving the host in `url`. It detects a loop through other nodes when it receives the 508 [`response`].
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
@@ -17,9 +18,9 @@ use tokio::time::timeout;
 
 use crate::config::{self, Config, WebOrigin};
 
-/// The pause before a running node resolves the names again.
+/// The interval at which [`LoopWatch`] resolves the hosts of the origins again.
 const PAUSE: Duration = Duration::from_secs(30);
-/// The header of RFC 9209 that tells a node's 508 from that of a server.
+/// The RFC 9209 header that distinguishes a 508 (Loop Detected) sent by a node from one sent by an upstream server.
 const PROXY_STATUS: &str = "proxy-status";
 const LOOP_DETECTED: &str = "smartswitch; error=proxy_loop_detected";
 
@@ -29,7 +30,7 @@ pub(super) fn response() -> Response {
     (StatusCode::LOOP_DETECTED, [(PROXY_STATUS, LOOP_DETECTED)], text).into_response()
 }
 
-/// Whether a node has answered with [`response`].
+/// Whether a received response is the 508 that a node creates with [`response`], and not an upstream server's own 508.
 pub(super) fn is_reported(response: &Response) -> bool {
     response.status() == StatusCode::LOOP_DETECTED
         && response.headers().get_all(PROXY_STATUS).iter().any(|value| value == LOOP_DETECTED)
@@ -61,7 +62,7 @@ struct Suspect {
     origin: String,
     host: String,
     port: u16,
-    /// The addresses of the node with that port.
+    /// This node's listen addresses that have the port `port` and serve this origin.
     listeners: Vec<SocketAddr>,
     remedy: String,
 }
@@ -79,7 +80,8 @@ impl Suspect {
     fn of(name: &str, web: &WebOrigin, shared: SocketAddr) -> Option<Self> {
         let url = web.url.expose();
         let port = url.port_or_known_default()?;
-        // Ignore the shared address if the path in `url` begins with another name: it may lead to another origin of this node, which is no loop.
+        // Ignore `shared` if the path in `url` begins with a name other than this origin's.
+        // Such a `url` may lead to another origin of this node, which is not a loop.
         let is_chained = web.place.path().split('/').nth(1).is_some_and(|first| first != name);
         let listeners = web.listen.into_iter().chain((!is_chained).then_some(shared));
         let listeners = Vec::from_iter(listeners.filter(|listener| listener.port() == port));
@@ -91,7 +93,7 @@ impl Suspect {
         Some(Self { origin: name.to_owned(), host, port, listeners, remedy: remedy(&web.place, &web.rules) })
     }
 
-    /// Resolves the host, which blocks. Describes the problem if one of its addresses is the node's own.
+    /// Resolves `host` with a blocking DNS lookup. Returns a description of the loop if it resolves to one of the `listeners`.
     fn problem(&self) -> Option<String> {
         let Self { origin, host, port, listeners, .. } = self;
         let mut addresses = (host.as_str(), *port).to_socket_addrs().ok()?;
@@ -103,7 +105,7 @@ impl Suspect {
     }
 }
 
-/// Whether a listener of this machine gets the connections to its port at `target`.
+/// Whether a socket bound to `listener` on this machine would accept a connection to the IP address `target` at the same port.
 fn accepts(listener: SocketAddr, target: IpAddr) -> bool {
     let target = target.to_canonical();
     if !listener.ip().is_unspecified() {
@@ -146,7 +148,7 @@ impl LoopWatch {
         self.faults.lock().clone()
     }
 
-    /// Keeps the faults up to date, because DNS may change while the node runs.
+    /// Resolves the suspects' hosts every [`PAUSE`] and after each reload, and updates the faults. DNS may change while the node runs.
     pub(crate) async fn probe_forever(&self) {
         let mut configured = self.suspects.subscribe();
         loop {

@@ -26,7 +26,8 @@ impl Failure {
 }
 
 impl Outage {
-    /// Whether the URL with this cache key is taken to fail: it has failed recently, or several URLs have, which suggests an outage.
+    /// Whether a request for the URL with this cache key is expected to fail.
+    /// That is so if this URL has failed within [`FAILURE_TTL`], or if several URLs have, which suggests that the whole origin is down.
     pub(crate) fn covers(&self, key: &Name) -> bool {
         let is_covered = |failure: &Failure| {
             failure.is_recent() && failure.only_key.as_ref().is_none_or(|only| only == key)
@@ -42,7 +43,7 @@ impl Outage {
         *last = Some(Failure { time: Instant::now(), only_key: (!has_other).then(|| key.clone()) });
     }
 
-    /// Notes that the origin has served a request.
+    /// Forgets all failures. Call it when the origin has served a request.
     pub(crate) fn end(&self) {
         *self.0.lock() = None;
     }

@@ -13,10 +13,11 @@ use crate::http::message::response::{discard, respond};
 /// Maximum number of redirects that the node follows for one request.
 const MAX_REDIRECTS: usize = 5;
 
-/// Follows redirects to listed hosts, and for a blob or a manifest of a registry to any host. Returns the last response, and the headers of the
-/// origin's own redirect if the node has followed it.
+/// Follows redirects to the hosts in the origin's `follow` list. For a registry's blob or manifest it also follows those to unlisted hosts.
+/// Returns the last response, and the headers of the origin's first redirect if the node has followed that.
 ///
-/// An unlisted host's response is used only if it is that blob or manifest, or an outage. Otherwise (a login page) the client gets the redirect.
+/// An unlisted host's response is returned only if it is about the requested blob or manifest, or reports an outage.
+/// Anything else may be a login page, so the origin's redirect is returned instead, for the client to follow.
 pub(super) async fn follow(
     client: &Client,
     origin: &Place,
@@ -83,7 +84,7 @@ pub(super) async fn follow(
     })
 }
 
-/// Returns the URL that a `Location` in the response for `base` names. An absolute one stays as it is, because it may be signed.
+/// Resolves a `Location` header against `base`, the URL of the request. An absolute URL is not normalized, because that could break its signature.
 fn resolve(base: &Uri, location: &str) -> Option<Uri> {
     let absolute = location.parse().ok().filter(|uri: &Uri| uri.scheme().is_some());
     absolute

@@ -1,7 +1,7 @@
 //! The queue of one origin's background revalidations.
 //!
-//! The queue pauses after a 429 or 503, until the origin serves a request again. If all client requests are hits, none reaches the origin.
-//! So an occasional revalidation still runs, as a *probe*.
+//! The queue pauses after a 429 or 503, until the origin serves a request again. If all client requests are cache hits, none reaches the origin, and
+//! the pause would never end. So an occasional revalidation still runs, as a *probe*.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,11 +19,12 @@ use super::health::BACKGROUND_TIMEOUT;
 const MAX_RUNNING: usize = 16;
 /// Maximum number of objects whose revalidation waits, runs, or has just failed.
 const MAX_QUEUED: usize = 1024;
-/// How long an object stays queued after a revalidation without a verdict, as in an outage, so that hits do not repeat it at once.
+/// How long an object stays queued after a revalidation without a result, as in an outage. Meanwhile cache hits start no new revalidation of it.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Minimum time from a probe that has failed to the next one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
-/// Minimum time from a probe that has failed to the next one with the same object. That object may be the only one that fails.
+/// Minimum time from a failed probe to the next probe of the same object. It is longer than [`PROBE_INTERVAL`], so that other objects get a turn: the
+/// origin may fail only for this object.
 const SAME_PROBE_INTERVAL: Duration = Duration::from_secs(600);
 
 pub(crate) struct Refreshes {
@@ -34,7 +35,7 @@ pub(crate) struct Refreshes {
 #[derive(Default)]
 struct State {
     objects: HashSet<Name>,
-    /// Revalidations let through while the queue is paused, still running or failed, with their start times. Newest last.
+    /// The objects and start times of the probes that are still running or have failed. The newest is last.
     probes: Vec<(Name, Instant)>,
 }
 
@@ -58,9 +59,10 @@ impl Default for Refreshes {
 }
 
 impl Refreshes {
-    /// Queues an object's revalidation, unless it has one, or the queue is paused and no probe is due. Returns `false` if full and not paused.
+    /// Queues an object's revalidation, unless one is already queued for it, or the queue is paused and no probe is due.
+    /// Returns `false` only if the queue is full and not paused. The object is then not revalidated in the background.
     ///
-    /// `revalidation` returns whether it has got the origin's verdict.
+    /// `revalidation` returns `true` if the object is no longer due for revalidation, and `false` if it still is, as in an outage.
     pub(crate) fn start(
         self: &Arc<Self>,
         budget: &Arc<OriginBudget>,

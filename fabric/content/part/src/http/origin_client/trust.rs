@@ -1,7 +1,7 @@
 //! Verifies the certificates of origins against those that the machine trusts.
 //!
-//! `openssl req -x509` marks a self-signed certificate as a CA, and webpki refuses such a one for a server. curl accepts it if it is
-//! trusted, and so does the node.
+//! `openssl req -x509` marks a self-signed certificate as a CA, and webpki refuses a CA certificate as a server's certificate.
+//! curl accepts it if that exact certificate is in the trust store, and so does the node.
 
 use std::sync::Arc;
 
@@ -38,7 +38,8 @@ impl Verifier {
     }
 }
 
-/// Checks the dates and the name of a certificate that is trusted itself. Its common name counts only if it has no other names.
+/// Checks the validity period and the host name of a server certificate that is itself in the trust store.
+/// The common name is used only if the certificate has no subject alternative names.
 fn verify_trusted(der: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
     let (_, certificate) =
         x509_parser::parse_x509_certificate(der).map_err(|_| CertificateError::BadEncoding)?;

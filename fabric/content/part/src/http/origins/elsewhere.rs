@@ -1,4 +1,4 @@
-//! The HTTP origins of other nodes, as the directory lists them. Notes on the disk stand in while the directory is unreachable.
+//! The HTTP origins of other nodes, as the directory lists them. While the directory is unreachable, the node uses copies on its own disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ impl HttpOrigin {
 }
 
 impl HttpOrigins {
-    /// Returns the origin that other nodes have published with a name.
+    /// Returns the origin that other nodes have published in the directory as `name`, and stores its [`OriginNote`] if that has changed.
     pub(super) fn published(&self, name: &str) -> Option<Arc<HttpOrigin>> {
         // Include nodes that are down, so that this node can still find the objects that it has cached for their origin.
         let others =
@@ -55,7 +55,7 @@ impl HttpOrigins {
         Some(origin)
     }
 
-    /// Returns an origin that only other nodes have.
+    /// Builds an origin that only other nodes have in their configuration. It has no server, and default rules apart from `stale_if_error`.
     fn elsewhere(&self, name: &str, identity: Digest, stale_if_error: bool) -> Arc<HttpOrigin> {
         if let Ok(noted) = name::of_origin(name) {
             self.noted.make_hot(
@@ -81,7 +81,8 @@ impl HttpOrigins {
         })
     }
 
-    /// Notes another node's origin on the disk, so that its cached objects are found after a restart without the directory.
+    /// Writes the [`OriginNote`] of another node's origin to disk, so that its cached objects are found after a restart even if the directory is
+    /// unreachable. Does nothing for an origin in this node's configuration.
     pub(in crate::http) fn note(&self, origin: &HttpOrigin) {
         if origin.server.is_none()
             && let Ok(name) = name::of_origin(&origin.name)
@@ -93,7 +94,7 @@ impl HttpOrigins {
         }
     }
 
-    /// Finds the target of `/NAME/PATH` among the noted origins, unless the name `is_folder`.
+    /// Like [`Self::by_path`], but looks `NAME` up in the [`OriginNote`]s on disk, for use while the directory is unreachable.
     pub(crate) async fn by_note(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
         let (prefix, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
         let note: OriginNote = self.noted.find(name::of_origin(&prefix).ok()?.as_name()).await?;
@@ -110,7 +111,7 @@ impl HttpOrigins {
         self.members.living(&Vec::from_iter(same.map(|entry| entry.node)))
     }
 
-    /// Whether clients may reach another HTTP origin than `origin` at this node. That includes the origins of other nodes.
+    /// Whether clients may be able to reach an HTTP origin other than `origin` through this node, including one that another node has published.
     pub(in crate::http) fn may_have_other_than(&self, origin: &HttpOrigin) -> bool {
         if self.are_several() || self.members.awaits_origins() {
             return true;
@@ -127,7 +128,7 @@ impl HttpOrigins {
         has_other
     }
 
-    /// Returns the directory's entries for the HTTP origins with a name, or for all of them.
+    /// Returns the directory's entries for the HTTP origins called `name`, or for all HTTP origins if `name` is `None`.
     fn listed(&self, name: Option<&str>) -> impl Iterator<Item = DirectoryEntry> + use<> {
         let prefix = ["origin"].into_iter().chain(name).map(|part| Component::generic(part.as_bytes()));
         let listed = Name::of(prefix).ok().map(|prefix| self.members.origins(prefix.as_name()));

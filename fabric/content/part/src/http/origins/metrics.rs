@@ -16,7 +16,7 @@ use crate::responses::Responses;
 pub(crate) struct OriginMetrics {
     requests: Striped<Mutex<BTreeMap<Outcome, u64>>>,
     responses: Arc<Responses>,
-    /// Bytes that other nodes relayed, and that were not cached here.
+    /// Body bytes that other nodes have relayed to this node, and that this node has not cached.
     relayed_bytes: Counter,
 }
 
@@ -30,7 +30,7 @@ impl OriginMetrics {
         *self.requests.local().lock().entry(outcome).or_default() += 1;
     }
 
-    /// Counts bytes of a body that a client gets.
+    /// Counts body bytes that are sent to a client. `from` is where the node got them.
     pub(crate) fn count_bytes(&self, from: FetchedFrom, bytes: usize) {
         self.responses.count_bytes(from, bytes);
     }
@@ -40,7 +40,7 @@ impl OriginMetrics {
         self.relayed_bytes.add(bytes as u64);
     }
 
-    /// Returns the requests of all threads.
+    /// Returns the number of requests for each outcome, summed over the counters of all threads.
     fn merged_requests(&self) -> BTreeMap<Outcome, u64> {
         let mut merged = BTreeMap::<Outcome, u64>::new();
         for stripe in self.requests.all() {
@@ -51,7 +51,7 @@ impl OriginMetrics {
         merged
     }
 
-    /// Adds the requests, the bypasses, and the bytes that other nodes relayed.
+    /// Adds this origin's counts to `traffic`: requests, cache bypasses by reason, and bytes that other nodes have relayed.
     pub(crate) fn add_to(&self, traffic: &mut Traffic) {
         traffic.peer_bytes += self.relayed_bytes.get();
         for (outcome, count) in self.merged_requests() {

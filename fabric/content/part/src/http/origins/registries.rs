@@ -1,5 +1,5 @@
-//! Finds the origin for the registry that containerd names. A registry that fits a pattern becomes an origin at its first request, with
-//! its host as its name.
+//! Finds the origin for the registry that containerd names in the `ns` query parameter. If a registry matches a `registries` pattern, its first
+//! request creates an origin that is named after the registry's host.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,8 @@ use super::{HttpOrigin, HttpOrigins, Permits, State, Target};
 use crate::config::Registries;
 use crate::peer::wire;
 
-/// Maximum number of registries of one section whose connections and tokens are kept. Cached content does not depend on it.
+/// Maximum number of origins in memory for one `[[origin]]` section with `registries`.
+/// An evicted origin loses its connections and tokens, but not its cached content.
 const MAX_REGISTRIES: usize = 256;
 
 /// An `[[origin]]` section with `registries` patterns, and the origins that were created for the matching registries.
@@ -24,7 +25,7 @@ pub(super) struct Patterns {
 }
 
 impl HttpOrigins {
-    /// Replaces the sections with `registries`.
+    /// Replaces all `registries` patterns. `sections` are the `[[origin]]` sections of the new configuration that have this key.
     pub(crate) fn set_registries<'a>(&self, sections: impl Iterator<Item = (&'a String, &'a Registries)>) {
         let patterns = sections.map(|(name, config)| Patterns {
             config: config.clone(),
@@ -35,12 +36,13 @@ impl HttpOrigins {
         *self.patterns.write() = patterns.collect();
     }
 
-    /// Returns the origin for a registry that a pattern allows.
+    /// Returns the origin for the host `registry`, and creates it at the first call. `None` if no `registries` pattern matches the host.
     pub(super) fn matching(&self, registry: &str) -> Option<Arc<HttpOrigin>> {
         self.patterns.read().iter().find_map(|patterns| {
             let create = || {
                 let config = patterns.config.origin(registry).ok_or(())?;
-                // Share the section's counters, status notes and bandwidth limit. Keep the rest apart, so that one failing registry stops no other.
+                // Share the section's counters, status notes and bandwidth limit among its registries.
+                // Give each registry its own circuit breaker and the other state, so that one failing registry stops no other.
                 let State { metrics, responses, limiter, stale, rate_limit, last_rate_limit, .. } =
                     &*patterns.state;
                 let state = State {
@@ -63,7 +65,7 @@ impl HttpOrigins {
         })
     }
 
-    /// Describes a registry that a pattern allows, for commands.
+    /// Returns the kind and URL of `registry` for CLI commands. `None` if no `registries` pattern matches it.
     pub(crate) fn describe_registry(&self, registry: &str) -> Option<wire::Server> {
         Some(wire::Server {
             kind: "registry".to_owned(),
@@ -76,15 +78,17 @@ impl HttpOrigins {
         let (registry, query) = namespace::of(uri)?;
         let (origin, path) = match self.by_host(namespace::server(&registry), uri) {
             Some(Target { origin, path, .. }) => (origin, path),
-            // Ignore the patterns if a configured origin has the registry's name, because the link to the token server would lead there.
+            // Ignore the patterns if a configured origin has the registry's name. Links in the response, such as the one to the token server, begin
+            // with `/NAME`, so they would lead to that other origin.
             None if self.own().contains_key(&registry) => return None,
             None => (self.matching(&registry)?, uri.path().to_owned()),
         };
-        // Put the origin's name in front of links in the response, because they carry no `ns` to identify the registry.
+        // Prefix the links in the response with `/NAME`, because a request for such a link has no `ns` parameter to identify the registry.
         Some(Target { front: format!("/{}", origin.name), origin, path, query })
     }
 
-    /// Counts a request without a target if it names a registry, and returns the text of its refusal. containerd then pulls directly.
+    /// Counts a request whose `ns` parameter names a registry that no origin mirrors, and returns the error text for the client.
+    /// After that error, containerd pulls from the registry directly. Returns `None` if `uri` is not such a mirror request.
     pub(crate) fn refuse_unlisted(&self, uri: &Uri) -> Option<String> {
         let (registry, _) = namespace::of(uri)?;
         let registry = if namespace::is_host(&registry) { &registry } else { "a registry" };

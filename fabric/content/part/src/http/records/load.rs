@@ -11,11 +11,12 @@ use naming::Name;
 
 use super::{Decoded, Known, Records, Variants, chunk_of};
 
-/// Maximum number of names in the first listing of a key. That is enough for most keys, because records sort before the body's chunks.
+/// Maximum number of chunk names that [`Records::read`] lists below a key at first. It lists again if there may be more records.
+/// One listing is enough for most keys, because records sort before the body's chunks.
 const FIRST_LISTING: usize = 4;
 
 impl Records {
-    /// Returns the records of a key as they are stored. They lack its [noted invalidation](Self::missed).
+    /// Returns the records of a key as they are stored. The caller must still apply the key's [pending invalidation](Self::missed), if any.
     pub(super) async fn variants(&self, key: &Name) -> Variants {
         let known = self.decoded(key).await;
         known.note_use();
@@ -58,15 +59,16 @@ impl Records {
         false
     }
 
-    /// Whether the records of an entry may be written again. Not if a purge has run since the load, because that would undo the purge.
+    /// Whether the records in `decoded` may be written to the store again.
+    /// Returns `false` if a purge of the key is running, or has ended since they were loaded, because the write would undo the purge.
     pub(super) fn may_rewrite(&self, key: &Name, decoded: &Decoded) -> bool {
         !self.purges.has_run_since(key, decoded.purge_epoch())
     }
 
     /// Protects the stored records of a key that is in use from eviction.
     ///
-    /// The store itself keeps a record as long as the bytes below its key. A redirect has no bytes, and those of a digest may be below
-    /// another key, so these records are made hot.
+    /// The store retains a record as long as it has body chunks below the same key. That does not protect a record without a body, such as a
+    /// redirect, or one with a digest, whose body may be below another key. So these records are marked as hot.
     fn refresh(&self, key: &Name) {
         let _writing = self.writing.lock();
         let (Some(known), epoch) = (self.known.peek(key), self.store.epoch()) else { return };
@@ -97,7 +99,8 @@ impl Records {
         }
     }
 
-    /// Reads the records of a key, and removes those that are damaged, unsafe or replaced. `None` if no drive answers.
+    /// Reads the records of a key from the store. Returns `None` if no drive answers.
+    /// Deletes records that a newer one has replaced, and those that fail to decode. After [`DecodeError::Unsafe`] it deletes the body too.
     async fn read(&self, key: &Name, purge_epoch: u64) -> Option<Decoded> {
         let prefix = record::prefix(key).ok()?;
         let is_record = |stored: &Stored| stored.name.as_name().starts_with(prefix.as_name());

@@ -1,8 +1,8 @@
 //! Brings the records of a drive up to date after it was out of use: stalled, failed, or loading its index.
 //!
-//! Such a drive counts as empty, so a lookup does not prove that there is nothing to invalidate. Each invalidation in that time is
-//! [noted](Records::note_missed), and lookups apply it to what they find later. It is written to the drive when that returns, and
-//! is dropped once a lookup on all drives finds nothing left to do. The notes are in memory only.
+//! Lookups treat such a drive as empty, so an invalidation cannot find the records on it. Each invalidation in that time is therefore
+//! [noted](Records::note_missed), and later lookups apply it to the records that they find. When the drive is back in use, the invalidation is
+//! written to it. The note is dropped once a check with all drives in use finds nothing left to invalidate. Notes are in memory only.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,22 +23,24 @@ impl Records {
         !before.are_all_in_use || self.store.drive_state() != before
     }
 
-    /// Notes an invalidation of a key's present records, so that it also reaches those on a drive that is out of use. Records with the body
-    /// version `spared` stay as they are.
+    /// Notes an invalidation of all records that a key has now, so that it later reaches those on a drive that is out of use.
+    /// Records with the body version `spared` are exempt, because the origin still serves that version to everybody.
     pub(in crate::http) fn note_missed(&self, key: &Name, spared: Option<Digest>) {
         let until = self.next_version(&mut self.writing.lock());
         let changes = self.store.drive_state().changes;
         self.change_missed(|missed| missed.insert(key, Invalidation { until, spared }, changes));
     }
 
-    /// Whether this node has seen a write or a refusal for a URL, and may have no record that says so. Peers may not have seen it.
+    /// Whether peers may still offer an outdated version of a URL, because only this node has seen it change.
+    /// That is so after a write request for the URL, or while the URL has a [noted invalidation](Self::note_missed) that spares no version.
     pub(in crate::http) fn may_be_outdated_at_peers(&self, key: &Name) -> bool {
         self.was_written(key)
             || self.has_missed.load(Ordering::Acquire)
                 && self.missed.read().in_table(key).is_some_and(|missed| missed.spared.is_none())
     }
 
-    /// Returns the noted invalidation of a key. Call it before the records are read, because a repair may drop it afterwards.
+    /// Returns the invalidation that [`Self::note_missed`] has noted for a key.
+    /// Call it before reading the records. Otherwise a repair could drop the note between the two reads, and outdated records would look valid.
     pub(super) fn missed(&self, key: &Name) -> Option<Invalidation> {
         if self.has_missed.load(Ordering::Acquire) { self.missed.read().get(key) } else { None }
     }
@@ -49,7 +51,8 @@ impl Records {
         self.has_missed.store(!missed.is_empty(), Ordering::Release);
     }
 
-    /// Writes the noted invalidations to the drives that have returned. Call it regularly, because a further call checks the result.
+    /// Writes the noted invalidations to the drives that are back in use.
+    /// Call it regularly, because a note is dropped only when a later call finds nothing left to write for it.
     pub(in crate::http) async fn repeat_invalidations(&self) {
         if !self.has_missed.load(Ordering::Acquire) || !self.store.has_healthy_drive() {
             return;
@@ -67,7 +70,7 @@ impl Records {
         }
     }
 
-    /// Repairs the keys in the table. Returns `true` if nothing was left to do, and the drives still have the state `drives`.
+    /// Repairs each key in the table of [`Missed`]. Returns `true` if no key needed a change, and the drives still have the state `drives`.
     async fn repair_table(&self, drives: DriveState) -> bool {
         let next_after = |key: &Name| self.missed.read().next_after(key);
         let mut is_done = true;
@@ -86,7 +89,8 @@ impl Records {
         is_done
     }
 
-    /// Like [`Self::repair_table`], for the keys in the overflow filter. A filter cannot list its keys, so all names on the drives are scanned.
+    /// Like [`Self::repair_table`], for the keys that did not fit into the table of [`Missed`] and went into its overflow filter.
+    /// The filter cannot list its keys, so all names on the drives are scanned.
     async fn repair_filter(&self, drives: DriveState) -> bool {
         let Some(overflows) = self.missed.read().overflows() else { return true };
         let root = Name::root();
@@ -113,7 +117,7 @@ impl Records {
         is_done
     }
 
-    /// Returns the key of a chunk, if the chunk is a record that the filter may invalidate.
+    /// Returns the cache key of the chunk `name`, if that chunk is a record that the overflow filter of [`Missed`] may invalidate.
     fn key_in_filter(&self, name: NameRef<'_>) -> Option<Name> {
         let version = version_of(name)?;
         let key = name.parent()?.parent()?.to_name();
@@ -121,14 +125,14 @@ impl Records {
         (version <= until && name.starts_with(record::prefix(&key).ok()?.as_name())).then_some(key)
     }
 
-    /// Repairs the records of one key. Returns `true` if nothing was left to do.
+    /// Writes a key's noted invalidation to its stored records. Returns `true` if no record needed a change.
     async fn repair(&self, key: &Name) -> bool {
         let known = self.decoded(key).await;
         self.reload(key, &known).await
     }
 
-    /// Adds the records on the drives to the `known` ones, and stores the noted invalidation of the key. Returns `false` if that
-    /// has changed a record, or if `known` is not the current entry any more.
+    /// Loads a key's records from the drives again, merges them with those in `known`, and writes the key's noted invalidation to them.
+    /// Returns `false` if the invalidation has changed a record, or if `known` is no longer the key's entry in memory.
     pub(super) async fn reload(&self, key: &Name, known: &Known) -> bool {
         let missed = self.missed(key);
         let stored = self.load(key).await;
@@ -142,7 +146,8 @@ impl Records {
         let mut variants = stored.variants.to_vec();
         for (name, record) in &*known.value.variants {
             if stored.variants.iter().all(|(stored, _)| stored != name) {
-                // Restore a record that the load did not find. If it was made while no drive was in use, the store may have lost it.
+                // This record is in memory, but the load did not find it. Write it again, because the store may have lost it while no drive was in
+                // use.
                 if keep == Keep::Disk && stored.partial_in.is_none() && may_rewrite {
                     self.store.restore(name, chunk_of(record));
                 }
@@ -169,7 +174,8 @@ impl Records {
         first.is_none()
     }
 
-    /// Removes each record that a newer one would have replaced, had its drive been in use.
+    /// Removes each record that has a newer one of the same variant, from `variants` and from the store.
+    /// Such duplicates arise if the older record's drive was out of use when the newer one was stored.
     pub(super) fn remove_replaced(&self, variants: &mut Vec<(Name, Arc<Record>)>) {
         for index in (0..variants.len()).rev() {
             if variants[index + 1..].iter().any(|(_, newer)| newer.is_same_variant(&variants[index].1)) {
