@@ -1,8 +1,10 @@
 //! Header fields: which of them pass the relay, and which the node adds.
 
+use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
 
@@ -14,6 +16,9 @@ pub(crate) const ADDED: usize = 7;
 const MAX_LIFETIME: Duration = Duration::from_secs(1 << 31);
 /// The directives that forbid to serve a response after the lifetime that it states.
 pub(crate) const MUST_REVALIDATE: [&str; 3] = ["must-revalidate", "proxy-revalidate", "s-maxage"];
+/// Enough for an entry of `Forwarded` with any address.
+const FORWARDED_BYTES: usize = 64;
+const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const USER_AGENT: &str = concat!("smartswitch/", env!("CARGO_PKG_VERSION"));
 /// The entry of a node in `Via`.
 const VIA: &str = "1.1 smartswitch";
@@ -39,40 +44,39 @@ static OF_CONNECTION: [HeaderName; 8] = [
 pub fn is_harmless(name: &HeaderName) -> bool {
     const STARTS: [&str; 8] =
         ["accept", "amz-sdk-", "if-", "pacote-", "sec-ch-", "sec-fetch-", "x-b3-", "x-datadog-"];
-    const NAMES: [&str; 31] = [
-        "b3",
-        "baggage",
-        "cache-control",
-        "cache-store",
-        "cargo-protocol",
-        "content-length",
-        "content-type",
-        "dnt",
-        "docker-distribution-api-version",
-        "expires",
-        "host",
-        "npm-auth-type",
-        "npm-command",
-        "npm-in-ci",
-        "npm-scope",
-        "npm-session",
-        "pragma",
-        "priority",
-        "range",
-        "referer",
-        "sec-gpc",
-        "sentry-trace",
-        "traceparent",
-        "tracestate",
-        "uber-trace-id",
-        "upgrade-insecure-requests",
-        "user-agent",
-        "via",
-        "x-amzn-trace-id",
-        "x-hf-download-counter",
-        "x-request-id",
-    ];
-    NAMES.contains(&name.as_str()) || STARTS.iter().any(|start| name.as_str().starts_with(start))
+    matches!(
+        name.as_str(),
+        "b3" | "baggage"
+            | "cache-control"
+            | "cache-store"
+            | "cargo-protocol"
+            | "content-length"
+            | "content-type"
+            | "dnt"
+            | "docker-distribution-api-version"
+            | "expires"
+            | "host"
+            | "npm-auth-type"
+            | "npm-command"
+            | "npm-in-ci"
+            | "npm-scope"
+            | "npm-session"
+            | "pragma"
+            | "priority"
+            | "range"
+            | "referer"
+            | "sec-gpc"
+            | "sentry-trace"
+            | "traceparent"
+            | "tracestate"
+            | "uber-trace-id"
+            | "upgrade-insecure-requests"
+            | "user-agent"
+            | "via"
+            | "x-amzn-trace-id"
+            | "x-hf-download-counter"
+            | "x-request-id"
+    ) || STARTS.iter().any(|start| name.as_str().starts_with(start))
 }
 
 /// Whether [`SPELLING`] lists more than the standard headers of a file. Their case means nothing, and restoring it would slow down hits.
@@ -123,12 +127,13 @@ pub fn decode(fields: Vec<Field>) -> Option<HeaderMap> {
 /// Returns the items of a field whose values are lists with commas.
 pub fn words(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(str::trim)
+    // For texts as short as these, an array is a faster pattern than a `char`.
+    values.flat_map(|value| value.split([','])).map(str::trim_ascii)
 }
 
 /// Returns the directives of `Cache-Control`, each with its argument, which may be empty.
 fn directives(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
-    words(headers, header::CACHE_CONTROL).map(|word| word.split_once('=').unwrap_or((word, "")))
+    words(headers, header::CACHE_CONTROL).map(|word| word.split_once(['=']).unwrap_or((word, "")))
 }
 
 /// Whether `Cache-Control` has a directive with one of the `names`, with or without an argument.
@@ -150,26 +155,35 @@ pub(crate) fn is_marked_public(headers: &HeaderMap) -> bool {
 
 /// Returns the seconds of a directive such as `max-age=60`. An argument that is no number counts as 0.
 pub fn directive(headers: &HeaderMap, name: &str) -> Option<Duration> {
-    let (_, seconds) = directives(headers).find(|(found, _)| found.eq_ignore_ascii_case(name))?;
-    Some(Duration::from_secs(seconds.trim_matches('"').parse().unwrap_or(0)))
+    directives(headers).find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| seconds(value))
+}
+
+fn seconds(value: &str) -> Duration {
+    Duration::from_secs(value.trim_matches('"').parse().unwrap_or(0))
 }
 
 /// Returns the freshness lifetime that `Cache-Control` states for a shared cache.
 pub fn lifetime(response: &HeaderMap) -> Option<Duration> {
-    if has_directive(response, &["no-cache", "no-store", "private"]) {
-        return Some(Duration::ZERO);
+    let mut shared = None;
+    let mut general = None;
+    for (name, value) in directives(response) {
+        if ["no-cache", "no-store", "private"].iter().any(|known| name.eq_ignore_ascii_case(known)) {
+            return Some(Duration::ZERO);
+        } else if name.eq_ignore_ascii_case("s-maxage") {
+            shared.get_or_insert(value);
+        } else if name.eq_ignore_ascii_case("max-age") {
+            general.get_or_insert(value);
+        }
     }
-    Some(directive(response, "s-maxage").or_else(|| directive(response, "max-age"))?.min(MAX_LIFETIME))
+    Some(seconds(shared.or(general)?).min(MAX_LIFETIME))
 }
 
 /// Returns how long after its lifetime a response may be served during an outage (RFC 5861, section 4).
 pub(crate) fn stale_if_error(response: &HeaderMap) -> Duration {
-    if has_directive(response, &["no-cache", "no-store", "private"])
-        || has_directive(response, &MUST_REVALIDATE)
-    {
-        return Duration::ZERO;
-    }
-    directive(response, "stale-if-error").unwrap_or_default().min(MAX_LIFETIME)
+    let Some(stated) = directive(response, "stale-if-error") else { return Duration::ZERO };
+    let is_forbidden = has_directive(response, &["no-cache", "no-store", "private"])
+        || has_directive(response, &MUST_REVALIDATE);
+    if is_forbidden { Duration::ZERO } else { stated.min(MAX_LIFETIME) }
 }
 
 /// Returns the time that a response has spent in other caches.
@@ -212,13 +226,16 @@ pub fn with_room(headers: &HeaderMap) -> HeaderMap {
 ///
 /// Host and scheme of the node are left out: origins would build links and check signatures with them.
 pub fn add_proxy(headers: &mut HeaderMap, client: IpAddr) {
-    let address = client.to_string();
-    let forwarded =
-        if client.is_ipv6() { ["for=\"[", &address, "]\""].concat() } else { ["for=", &address].concat() };
+    let (start, end) = if client.is_ipv6() { ("for=\"[", "]\"") } else { ("for=", "") };
+    let mut forwarded = String::with_capacity(FORWARDED_BYTES);
+    _ = write!(forwarded, "{start}{client}{end}");
+    // Both fields share one allocation.
+    let forwarded = Bytes::from(forwarded);
+    let address = forwarded.slice(start.len()..forwarded.len() - end.len());
     for (name, word) in [
         (header::VIA, Ok(HeaderValue::from_static(VIA))),
-        (header::FORWARDED, HeaderValue::from_str(&forwarded)),
-        (HeaderName::from_static("x-forwarded-for"), HeaderValue::from_str(&address)),
+        (header::FORWARDED, HeaderValue::from_maybe_shared(forwarded)),
+        (X_FORWARDED_FOR, HeaderValue::from_maybe_shared(address)),
     ] {
         let Ok(word) = word else { continue };
         match headers.entry(name) {

@@ -55,7 +55,8 @@ pub enum Current {
 
 /// Returns the proof that makes a request a hit.
 pub fn for_hit(request: &Request, cached: &Cached) -> Option<Proof> {
-    if cached.listed == Listed::Other || !is_self_contained(request, cached) {
+    let has_candidate = cached.freshness.is_some() || cached.has_permit || cached.has_scope;
+    if !has_candidate || cached.listed == Listed::Other || !is_self_contained(request, cached) {
         return None;
     }
     if is_fresh(request, cached) {
@@ -64,9 +65,7 @@ pub fn for_hit(request: &Request, cached: &Cached) -> Option<Proof> {
         return Some(if is_due { Proof::Immutable } else { Proof::Fresh });
     }
     // A token for one repository must not open a blob that came from another.
-    if cached.is_borrowed {
-        None
-    } else if !cached.has_permit && !cached.has_scope {
+    if cached.is_borrowed || !cached.has_permit && !cached.has_scope {
         None
     } else if folder::has_file(request) {
         current(request, cached).map(Proof::Folder)
@@ -95,19 +94,18 @@ pub(crate) fn current(request: &Request, cached: &Cached) -> Option<Current> {
 /// Returns the proof with which a request is answered while the origin is unavailable.
 pub fn for_outage(request: &Request, cached: &Cached, now: SystemTime) -> Option<Proof> {
     let record = &cached.selection.record;
-    if cached.listed == Listed::Other || !is_self_contained(request, cached) || forbids_stale(cached, now) {
-        return None;
-    }
-    let may_be_stale = || {
-        request.rules.stale_if_error || immutable::is_immutable(request) || origin_allows_stale(cached, now)
-    };
-    if is_public_for(request, record) && may_be_stale() {
-        Some(Proof::Stale)
-    } else if !request.is_anonymous() && cached.confirmed.is_some_and(|age| age < request.rules.grace) {
-        Some(Proof::Grace)
+    let may_be_stale =
+        request.rules.stale_if_error || immutable::is_immutable(request) || origin_allows_stale(cached, now);
+    let proof = if may_be_stale && is_public_for(request, record) {
+        Proof::Stale
+    } else if cached.confirmed.is_some_and(|age| age < request.rules.grace) && !request.is_anonymous() {
+        Proof::Grace
     } else {
-        None
-    }
+        return None;
+    };
+    let is_usable =
+        cached.listed != Listed::Other && is_self_contained(request, cached) && !forbids_stale(cached, now);
+    is_usable.then_some(proof)
 }
 
 /// Returns the proof with which a peer gets a body by name. `has_begun` says that the same credentials have begun to download this
@@ -141,7 +139,8 @@ fn origin_allows_stale(cached: &Cached, now: SystemTime) -> bool {
         Some(now.duration_since(date).unwrap_or_default() + fields::age(headers))
     };
     let max_age = fields::lifetime(headers).unwrap_or_default() + fields::stale_if_error(headers);
-    cached.freshness.map(Freshness::age).or_else(age_by_date).is_some_and(|age| age < max_age)
+    !max_age.is_zero()
+        && cached.freshness.map(Freshness::age).or_else(age_by_date).is_some_and(|age| age < max_age)
 }
 
 /// Whether a record is public, and is what the origin would give this client too.

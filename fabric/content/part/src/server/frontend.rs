@@ -21,7 +21,7 @@ use axum::response::{IntoResponse as _, Response};
 use node_budget::Counter;
 use node_part::http::{Peer, Repeated};
 use node_part::sampling::Sampling;
-use opentelemetry::trace::FutureExt as _;
+use opentelemetry::trace::{FutureExt as _, TraceContextExt as _};
 use percent_encoding::percent_decode_str;
 
 pub(crate) use listing::Listed;
@@ -78,7 +78,11 @@ impl Frontend {
         let mut record = Record::begin(origin, peer, &request, is_logged, &context);
         let upload = Upload::watch(&mut request);
         record.upload = upload.clone().filter(|upload| upload.has_body);
-        let mut reply = self.route(origin, peer, request, &mut record).with_context(context).await;
+        let mut reply = if context.has_active_span() {
+            self.route(origin, peer, request, &mut record).with_context(context).await
+        } else {
+            self.route(origin, peer, request, &mut record).await
+        };
         if let Some(upload) = upload {
             reply = upload.settle(reply);
         }
