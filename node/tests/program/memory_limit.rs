@@ -45,6 +45,21 @@ fn memory(check: &mut Command, file: &Path) -> Value {
 }
 
 #[test]
+fn the_allocator_takes_no_transparent_huge_pages() {
+    let folder = fresh_directory();
+    let node = start("256MiB", &configure(&folder, ""));
+    let mappings = fs::read_to_string(format!("/proc/{}/smaps", node.pid())).unwrap();
+    // jemalloc maps with `MAP_NORESERVE`, which shows as `nr`. The flags `nh` and `hg` show an advice against or for huge pages.
+    let is_unadvised = |line: &str| {
+        let has = |flag| line.split(' ').any(|word| word == flag);
+        line.starts_with("VmFlags:") && has("wr") && has("nr") && !has("nh") && !has("hg")
+    };
+    let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    let has_huge_pages = setting.is_ok_and(|setting| !setting.contains("[never]"));
+    assert!(!has_huge_pages || !mappings.lines().any(is_unadvised), "{mappings}");
+}
+
+#[test]
 fn the_default_cache_follows_the_machine_and_the_buffers_do_not() {
     let number = |path: &str| -> u64 {
         fs::read_to_string(path).unwrap().split_whitespace().find_map(|word| word.parse().ok()).unwrap()
