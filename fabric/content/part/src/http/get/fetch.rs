@@ -86,8 +86,8 @@ pub(super) async fn fetch_directly(
     }
 }
 
-/// Calls [`learn`] for a response, and returns [`Phase::Store`].
-/// If the requests that wait for `lock` gain nothing by waiting for each other again, they are told to go straight to the origin.
+/// Updates records and permits from a response. Requests that wait for `lock` and cannot use the response normally queue for the lock again.
+/// If their own responses would not be shared either, as after a refusal, they go straight to the origin instead.
 async fn receive(
     cache: &Cache,
     request: &Arc<ClientRequest>,

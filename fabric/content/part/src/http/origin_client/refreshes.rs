@@ -40,7 +40,8 @@ struct State {
 }
 
 impl State {
-    /// Returns whether an object's revalidation may run as a probe although the queue is paused. If so, records its start.
+    /// While the queue is paused, an occasional revalidation tests whether the origin has recovered.
+    /// Returns whether that of this object may be such a test, and if so records its start.
     fn begin_probe(&mut self, object: &Name) -> bool {
         self.probes.retain(|(_, began)| began.elapsed() < SAME_PROBE_INTERVAL);
         let is_due =
