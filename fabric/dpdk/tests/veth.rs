@@ -26,6 +26,8 @@ impl Pair {
         // DPDK derives the id of a fanout group from the process and the interface. Concurrent tests in one namespace could get the same.
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         let (near, far) = (format!("fd{}{name}0", process::id()), format!("fd{}{name}1", process::id()));
+        // Neighbour discovery would send frames at random times, which the ports count. A kernel without IPv6 lacks the file.
+        _ = std::fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
         ip(&["link", "add", &near, "type", "veth", "peer", "name", &far]);
         let pair = Self { near, far };
         for end in [&pair.near, &pair.far] {
@@ -52,7 +54,7 @@ fn ip(arguments: &[&str]) {
     );
 }
 
-/// Receives until `count` of the test's frames came; the kernel sends its own (IPv6 neighbour discovery).
+/// Receives until `count` of the test's frames came. Skips those that the kernel sends itself.
 fn receive_frames(io: &mut WorkerIo, port: PortId, count: usize) -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     let start = Instant::now();
@@ -163,8 +165,7 @@ fn root_frames_that_find_the_receive_ring_full_are_counted() {
             receive(&mut io, NEAR);
         }
         assert!(ports.statistics(NEAR).unwrap().rx_missed > 0, "{driver}");
-        // The kernel sends some frames of its own. No frame is counted twice.
-        assert!(counted() <= sent_frames(&pair.far), "{driver}");
+        assert_eq!([counted(), sent_frames(&pair.far)], [SENT; 2], "{driver}");
         drop(pair);
     }
 }
