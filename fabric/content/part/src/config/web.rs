@@ -316,9 +316,11 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     rules.follow.extend(follow.iter().map(|host| host.to_ascii_lowercase()));
     rules.rewrite.extend(list(table, "rewrite", "paths such as \"*/index.json\"", is_path));
     rules.indexes.extend(list(table, "indexes", "paths such as \"/api/*\"", is_path));
+    let folders = list(table, "permission_folders", FOLDERS, |pattern: &String| folder::is_pattern(pattern));
+    rules.permission_folders = folders.iter().map(|pattern| immutable::plain_pattern(pattern)).collect();
     let immutable_paths = list(table, "immutable_paths", "paths such as \"/sets/*\"", is_path);
     rules.immutable_paths = immutable_paths.iter().map(|pattern| immutable::plain_pattern(pattern)).collect();
-    if !immutable_paths.is_empty() && !rules.honor_max_age && !table.has("permission_folders") {
+    if !immutable_paths.is_empty() && !rules.honor_max_age && folders.is_empty() {
         table.error(&table.span, "`immutable_paths` needs `honor_max_age`", "add `honor_max_age = true`");
     }
     // The pattern of a folder would match no file.
@@ -326,8 +328,6 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
         let problem = format!("`{folder}` in `immutable_paths` matches no file");
         table.error(&table.span, problem, format!("give `{folder}*` for all files below it"));
     }
-    let folders = list(table, "permission_folders", FOLDERS, |pattern: &String| folder::is_pattern(pattern));
-    rules.permission_folders = folders.iter().map(|pattern| immutable::plain_pattern(pattern)).collect();
     let is_no_login = |name: &HeaderName| !matches!(name.as_str(), "authorization" | "cookie");
     rules.harmless_headers.extend(list(
         table,
