@@ -18,7 +18,8 @@ Example:
 
 Exit codes:
   0   The new process serves, and is as healthy as the old one was.
-  1   The upgrade has failed, or a node of the fleet is too old for it. The message says which process serves.
+  1   The upgrade has failed, or a node of the fleet is too old for it.
+      The message says which process serves.
   3   Nothing has changed, because this node can only be restarted.
 
 Manual: docs/upgrading.md#upgrade-without-downtime";

@@ -45,7 +45,7 @@ fn any_node_counts_the_traffic_of_all() {
     let text = racks.nodes[2].run("status --all", 0);
     assert_has(
         &text,
-        &["nodes: healthy (3)", "of 18.0 MiB", "bypasses: status (3)", "fra/row1 ", "ams/row1 ", "tor-2 "],
+        &["nodes: healthy (3)", "of 18.00 MiB", "bypasses: status (3)", "fra/row1 ", "ams/row1 ", "tor-2 "],
     );
     let found = racks.nodes[2].run("status --all --find AMS", 0);
     assert!(found.contains("tor-3") && !found.contains("tor-1"), "{found}");
