@@ -7,7 +7,9 @@ use super::{Node, wait};
 
 impl Node {
     pub fn upgrade(&self) -> Successor {
-        let upgraded: Value = serde_json::from_str(&self.run("upgrade --json", 0)).unwrap();
+        let printed = self.run("upgrade --json", 0);
+        // A warning follows on stderr if the directory is not available yet.
+        let upgraded: Value = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
         Successor(upgraded["pid"].as_u64().unwrap() as u32)
     }
 }
