@@ -128,6 +128,8 @@ pub enum Action {
     Send(UpstreamRequest),
     /// Apply a view, and pass the outcome to [`Fetcher::handle_filtered`].
     Filter(FilterJob),
+    /// Call [`Fetcher::handle_timeout`] once other callers have had their turn. The consumer's response can take more cached records.
+    Resume(ConsumerId),
     /// Answer the consumer's request.
     Respond(ConsumerId, Response),
     /// Ask for the cluster's metadata, and pass it to [`Fetcher::set_metadata`].

@@ -132,6 +132,12 @@ impl Fetches {
                     state.views_with_id(job.read.log.view).max_by_key(|view| view.source == *job.read.topic);
                 self.start_filter(job, view, credit);
             }
+            Action::Resume(consumer) => {
+                let this = Arc::clone(self);
+                tokio::spawn(async move {
+                    this.with_fetcher(|fetcher, now| fetcher.handle_timeout(consumer, now))
+                });
+            }
             Action::Respond(consumer, response) => {
                 if let Some(responder) = state.responders.remove(&consumer) {
                     _ = responder.send(response);

@@ -296,8 +296,7 @@ impl Consumer {
 
     /// Wakes the cursors of the pending response that can take more records, and watch no subscription.
     pub(super) fn wake_unfinished(&mut self) {
-        let Some(response) = &mut self.response else { return };
-        response.has_yielded = false;
+        let Some(response) = &self.response else { return };
         for (key, buffer) in &response.buffers {
             let cursor = self.topics.get(&key.0).and_then(|topic| topic.cursors.get(&key.1));
             if buffer.is_open() && cursor.is_some_and(|cursor| cursor.watched.is_none()) {

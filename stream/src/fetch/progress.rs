@@ -15,9 +15,6 @@ impl Fetcher {
     /// Returns the time for the next call of [`Self::handle_timeout`], or `None` if the consumer has no pending response.
     pub fn next_timeout(&self, id: ConsumerId, now: Instant) -> Option<Instant> {
         let response = self.consumers.get(&id)?.response.as_ref()?;
-        if response.has_yielded {
-            return Some(now);
-        }
         let deadline = response.demand.deadline;
         Some(if now < deadline { deadline.min(now + TICK) } else { now + TICK })
     }
@@ -53,6 +50,9 @@ impl Fetcher {
                 let is_done = self.fill_response(&mut consumer, &mut response, now)
                     // Without room for its records it waits only for a poller that has paused, because its end may be old.
                     || !(response.try_reserve(&self.budget) || self.pollers.is_awaited_by(id, None));
+                if std::mem::take(&mut response.has_yielded) && !is_done {
+                    self.outbox.actions.push_back(Action::Resume(id));
+                }
                 consumer.response = Some(response);
                 if is_done
                     && let Some(response) = consumer.finish_response(&self.cache, &mut self.pollers, now)

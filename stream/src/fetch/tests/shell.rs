@@ -179,6 +179,9 @@ impl World {
                     let result = world.apply_view(&job);
                     world.update(node, |fetcher, now| fetcher.handle_filtered(job.id, result, now));
                 }),
+                Action::Resume(consumer) => self.after(Duration::ZERO, move |world| {
+                    world.update(node, |fetcher, now| fetcher.handle_timeout(consumer, now));
+                }),
                 Action::Respond(consumer, response) => {
                     let waiter = self.waiters.remove(&(node, consumer)).expect("nobody waits for a response");
                     self.after(Duration::ZERO, move |world| (waiter.respond)(world, response));
