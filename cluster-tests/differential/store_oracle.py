@@ -136,7 +136,8 @@ def url_grants(call: Call, earlier: list[Call]) -> list[Call]:
 
 def folder_grants(call: Call, earlier: list[Call]) -> list[Call]:
     scope = folder_scope(call)
-    if scope is None or call.blob.name == MUTABLE_NAME:
+    # Outside `immutable_paths`, only `If-Match` shows that a version is current, because these jobs list nothing.
+    if scope is None or (call.blob.name == MUTABLE_NAME and "if-match" not in call.headers):
         return []
     return [grant for grant in grants(call, earlier) if folder_scope(grant) == scope]
 
