@@ -148,7 +148,8 @@ fn connective(expression: &IdedExpr) -> Option<(bool, &[IdedExpr])> {
     }
 }
 
-/// Returns `decisive` if any result is that. Otherwise it returns a failure if there is one, and a missing field only if there is no other.
+/// Combines the operands of an OR (`decisive` is `true`) or an AND (`false`). One operand with the value `decisive` settles the result.
+/// Otherwise a failed operand makes the result fail, and any other failure takes precedence over a missing field.
 fn any_is(decisive: bool, results: impl Iterator<Item = Result<bool, Failure>>) -> Result<bool, Failure> {
     let mut worst: Option<Failure> = None;
     for result in results {

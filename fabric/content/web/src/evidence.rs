@@ -68,7 +68,7 @@ pub struct Effects {
     pub revokes: bool,
     /// The changes of the URL's records, in their order.
     pub changes: Vec<Change>,
-    /// Present if the reader may have the cached bytes.
+    /// The reader's permission for the cached bytes. `None` if the response gives it none.
     pub grant: Option<Grant>,
 }
 
@@ -77,7 +77,7 @@ pub struct Effects {
 pub enum Change {
     /// The record replaces the reader's variant.
     Store(Arc<Record>),
-    /// The stored version of the record gets this access.
+    /// Marks the cached record as public or private, if it still has the same body.
     SetAccess(Arc<Record>, Access),
     /// The stored version of the record is amended.
     Amend(Arc<Record>, Amendment),

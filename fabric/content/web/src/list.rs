@@ -115,7 +115,7 @@ fn decode<'b>(response: &HeaderMap, body: &'b [u8]) -> Option<Cow<'b, [u8]>> {
     Some(Cow::Owned(xml))
 }
 
-/// Returns a digest of a request's key id and session token. Jobs list on one connection and read on others, so that does not count.
+/// Returns a digest of a request's key id and session token. It leaves out the connection, because jobs list on one and read on others.
 pub(crate) fn account(request: &Request) -> Digest {
     let value = |name| request.headers.get(name).map_or(&[][..], |value| value.as_bytes());
     let login = value(header::AUTHORIZATION.as_str());

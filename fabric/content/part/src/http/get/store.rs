@@ -139,7 +139,7 @@ async fn store_bytes(
 }
 
 /// Whether a body could be cut short unnoticed, because only the closing of the origin's connection marks its end.
-/// A peer's body counts as such unless it has `X-Cache`, which a peer sends only for a body that it has found safe to cache.
+/// A body from a peer is trusted only with `X-Cache`, because the peer sends that header only if it could cache the body itself.
 fn may_end_early(Fetched { response, from, .. }: &Fetched) -> bool {
     match from {
         FetchedFrom::Node(_) => !response.headers().contains_key(CACHE),
