@@ -44,7 +44,7 @@ BENCH = $(BENCH_FOLDER)/$@ $(if $(JSON),--json $(JSON)) $(ARGS)
 # `ops/setup soak` installs h11 and h2 for the differential test.
 DIFFERENTIAL := env PYTHONPATH=$(CACHE)/differential/python python3 -B -m cluster-tests.differential
 
-.PHONY: help env build run demo demo-switch top install package package-no-dpdk image hdfs-jar quick test-without-root test test-one test-all test-pci test-debian-13 test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-jobs bench-buckets bench-hdfs bench-racks bench-stream fuzz
+.PHONY: help env build run demo demo-switch top install package package-no-dpdk image hdfs-jar quick test-without-root test test-one test-all test-pci test-debian-13 test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-hits bench-jobs bench-buckets bench-hdfs bench-racks bench-stream fuzz
 
 # `##@` begins a group, and `##` describes a target. The awk program wraps the descriptions at 80 columns.
 help:
@@ -221,6 +221,10 @@ endif
 ifneq ($(filter capacity,$(or $(ONLY),capacity)),)
 	python3 -B -m cluster-tests.capacity $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(if $(JSON),--json $(basename $(JSON))-capacity.json) $(filter --save,$(ARGS))
 endif
+
+bench-hits: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Hits from memory and disk beside nginx, under a memory limit, with and without TLS. ONLY=zipf, RUNS=3. Needs root. (*)
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
+	python3 -B -m cluster-tests.hits $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON)) $(ARGS)
 
 bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))

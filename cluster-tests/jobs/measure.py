@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from dataclasses import asdict, replace
 from pathlib import Path
 
+from ..rig.cpu import cpu_seconds
 from ..rig.expectations import Failure, expect
 from ..rig.link import Link
 from ..rig.sandbox import Sandbox, Shell
 from ..rig.web.nodes import SHARED_PORT
 from .clock import Clock, expect_ahead
-from .cpu import cpu_seconds
 from .job import Client, Job
 from .origin import Origin, address_of
 from .peers import Peers

@@ -5,13 +5,15 @@ import contextlib
 from .sandbox import Sandbox, Shell
 
 
-def running(sandbox: Sandbox, shell: Shell, directives: str, prefix: str = "") -> contextlib.AbstractContextManager[None]:
-    """Runs nginx in the shell's home, with `directives` in its `http` block, and with `prefix` before its command."""
+def running(sandbox: Sandbox, shell: Shell, directives: str, prefix: str = "", workers: int = 1) -> contextlib.AbstractContextManager[None]:
+    """Runs nginx in the shell's home, with `directives` in its `http` block, and with `prefix` before its command.
+
+    Workers do not share their idle connections to an upstream, so a single worker needs the fewest handshakes.
+    """
     folders = " ".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
     configuration = f"""
         daemon off; user root; pid pid; error_log stderr notice;
-        # Workers do not share their idle connections to an upstream, so a single worker needs the fewest handshakes.
-        worker_processes 1;
+        worker_processes {workers}; worker_rlimit_nofile 16384;
         events {{ worker_connections 4096; }}
         http {{
             {folders}

@@ -23,6 +23,15 @@ def show(rounds: Sequence[float], decimals: int) -> str:
     return f"{statistics.median(rounds):.{decimals}f} ({min(rounds):.{decimals}f}..{max(rounds):.{decimals}f})"
 
 
+def show_ratios(rounds: Sequence[float], others: Sequence[float]) -> str:
+    """Shows the ratio of each round to the same round of `others`."""
+    return show([value / other for value, other in zip(rounds, others, strict=True)], decimals=2)
+
+
+def markdown_table(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    return "".join(f"| {' | '.join(line)} |\n" for line in [heads, ["---"] * len(heads), *rows])
+
+
 class ResultFile:
     """The file of one run. Create it before the first measurement, because it records the machine's load."""
 

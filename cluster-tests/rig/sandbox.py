@@ -21,6 +21,8 @@ FOR_CLIENTS = "127.0.0.3"
 TIMEOUT_S = 90
 # The folder into which `ops/setup` installs clients.
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "smartswitch")
+# The curl of the benchmarks, from jobs/conda-forge.txt.
+CURL = CACHE / "jobs/conda-forge/bin/curl"
 
 wait = partial(expectations.wait, timeout_s=TIMEOUT_S, interval_s=0.02)
 
