@@ -24,6 +24,7 @@ use rustix::param::page_size;
 use crate::MAX_CHUNK;
 use arena::Mapping;
 use heap::HeapPages;
+pub use pool::share_budget;
 
 /// The data of a full chunk.
 const FULL: usize = 1 << 20;
@@ -31,6 +32,9 @@ const FULL: usize = 1 << 20;
 const MIN_PAGES: usize = 16;
 /// A shorter slice is copied in less time than the system calls of a loan take.
 const MIN_LENT_BYTES: usize = 64 << 10;
+/// A chunk is lent once it has been copied to sockets so often. A loan saves little, and replacing lent pages after their eviction costs
+/// as much as a dozen copies or more. So only a chunk that has had many readers is expected to earn that back.
+const COPIES_BEFORE_LOAN: usize = 8;
 /// The offset of a new chunk in its mapping, so that the data behind its length of 4 bytes begins at a page. On AMD processors, the
 /// kernel's copy from the page cache takes more than twice as long to an address just behind the start of a page.
 pub(crate) const START: usize = 4096 - 4;
@@ -171,10 +175,10 @@ impl Lender {
         })
     }
 
-    /// Whether the chunk is worth lending. Replacing lent pages costs more than a copy, so its first reader gets a copy.
+    /// Whether the chunk is worth lending. Its first readers get copies.
     pub fn is_hot(&self) -> bool {
         // A short last write is not counted, nor are the length and the appendix of a chunk.
-        self.0.copied.load(Ordering::Relaxed) + MIN_LENT_BYTES > self.0.addresses.len()
+        self.0.copied.load(Ordering::Relaxed) + MIN_LENT_BYTES > COPIES_BEFORE_LOAN * self.0.addresses.len()
     }
 
     /// Counts bytes of the chunk that were copied to a socket.
@@ -193,11 +197,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chunk_is_lent_from_its_second_reader_on() {
+    fn a_chunk_is_lent_after_eight_copies() {
         for len in [MIN_LENT_BYTES, 900 << 10, FULL] {
             let chunk = Pages::with_len(4 + len).unwrap().freeze(0..4 + len);
             let lender = Lender::of(&chunk[4..]).unwrap();
-            lender.count_copied(len - MIN_LENT_BYTES);
+            lender.count_copied(8 * len - MIN_LENT_BYTES);
             assert!(!lender.is_hot());
             lender.count_copied(MIN_LENT_BYTES);
             assert!(lender.is_hot());
@@ -213,7 +217,7 @@ mod tests {
         for chunk in &chunks {
             let first = Lender::of(chunk).unwrap();
             assert!(!first.is_hot());
-            Lender::of(&chunk[chunk.len() - MIN_LENT_BYTES..]).unwrap().count_copied(chunk.len());
+            Lender::of(&chunk[chunk.len() - MIN_LENT_BYTES..]).unwrap().count_copied(8 * chunk.len());
             assert!(first.is_hot());
         }
     }

@@ -45,6 +45,7 @@ mod store;
 mod tests;
 
 pub use disk::{Leaving, Pin, PinError, Shares};
+pub use fabric_chunk::pages::share_budget;
 pub use fabric_chunk::{Buffer, Chunk, DriveState, Excerpt, Keep, Lender, MAX_CHUNK, Stored, Tier};
 pub use hashing::hash_beside;
 pub use settings::{DiskSettings, OpenError, Settings};

@@ -15,7 +15,7 @@ use crate::http::RECORD_BYTES;
 const BUFFER_BYTES: u64 = 128 << 20;
 /// The full tables. The last term is for the smaller ones, such as those of a folder's versions.
 const TABLE_BYTES: u64 = RECORD_BYTES + EXTENT_BYTES + DESCRIPTION_BYTES + TREE_BYTES + (64 << 20);
-/// Buffers outside the budget: those that keep transfers with peers going when it is used up, and the store's pool of empty chunks.
+/// Buffers outside the budget: those that keep transfers with peers going when it is used up, and the empty chunks of an idle store.
 const SPARE_BYTES: u64 = 96 << 20;
 /// The part of [`SPARE_BYTES`] that does not shrink under a memory limit.
 const MIN_SPARE_BYTES: u64 = 16 << 20;

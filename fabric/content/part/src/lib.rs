@@ -168,6 +168,7 @@ impl ContentPart {
         let (identity, sampling) = (&wiring.node, wiring.sampling);
         let Opened { config, bound, own, store } = opened;
         let neighbours = Neighbours::new(directory.clone(), identity.rack.clone());
+        fabric_store::share_budget(&wiring.budget);
         let content = Content::new(Arc::new(store.clone()), neighbours.fabric(), wiring.budget.clone());
         let files = Arc::new(Files::new(Arc::clone(&neighbours), content.clone(), store.clone())?);
         content.accept_tickets("files", Arc::downgrade(&files) as _);

@@ -229,7 +229,7 @@ mod tests {
         let mut buffer = Buffer::with_len(len);
         buffer.as_mut().fill(byte);
         let chunk = buffer.freeze();
-        Lender::of(&chunk).unwrap().count_copied(len);
+        Lender::of(&chunk).unwrap().count_copied(100 * len);
         chunk
     }
 
