@@ -94,8 +94,8 @@ pub trait Store: Send + Sync {
     fn room_ahead(&self) -> u64 {
         u64::MAX
     }
-    /// Waits until the disk has accepted its backlog of writes.
-    fn caught_up(&self) -> BoxFuture<'_, ()> {
+    /// Waits until the disk can take a further chunk. The caller then has the disk's speed, but is not held up by a disk that stalls.
+    fn writable(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
     /// Whether the newly inserted chunk with this name is queued for writing to disk. The default implementation always returns `true`.

@@ -39,8 +39,8 @@ impl fabric_chunk::Store for Store {
         Box::pin(self.count_leading(names))
     }
 
-    fn caught_up(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.caught_up())
+    fn writable(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.writable())
     }
 
     fn is_accepted(&self, name: NameRef<'_>) -> bool {

@@ -68,6 +68,15 @@ impl Memory {
         drop(evicted);
     }
 
+    /// Lowers the capacity, and evicts the chunks that exceed it.
+    pub(crate) fn shrink_to(&self, capacity: u64) {
+        let mut ranking = self.ranking();
+        let evicted: Vec<_> = ranking.shrink_to(capacity).into_iter().map(|key| self.take(key)).collect();
+        // The evicted chunks are freed outside the lock.
+        drop(ranking);
+        drop(evicted);
+    }
+
     pub(crate) fn remove(&self, key: Key) {
         let mut ranking = self.ranking();
         ranking.remove(key);

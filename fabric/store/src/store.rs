@@ -9,11 +9,12 @@ use std::time::Duration;
 use fabric_chunk::DriveState;
 use futures_util::future::{join_all, try_join_all};
 use naming::{Name, NameRef};
-use tokio::sync::Notify;
+use node_budget::limit;
+use tokio::sync::{Mutex, Notify};
 
 use crate::disk::{Disk, Integrity, Job, Running, Tuning, Wrap};
 use crate::drives::{Drives, RETRY};
-use crate::late::Late;
+use crate::late::{Late, Names};
 use crate::memory::Memory;
 use crate::policy::{History, Key, PASSING_PERCENT, Use};
 use crate::status::Counting;
@@ -29,6 +30,9 @@ const POLL: Duration = Duration::from_millis(10);
 
 /// A [borrowed](Keep::Borrowed) chunk gets a copy on disk when it has been fetched so often.
 const FETCHES_FOR_COPY: u8 = 3;
+
+/// The old process of an upgrade keeps chunks in this fraction of a memory limit.
+const HANDED_OVER_DIVISOR: u64 = 10;
 
 /// A node's chunks of immutable content. Clones are the same store.
 #[derive(Clone)]
@@ -47,6 +51,8 @@ struct Inner {
     /// Each prefetch holds a clone.
     prefetches: Arc<()>,
     late: Late,
+    /// Held by the transfer whose turn it is to write: see [`Store::writable`]. The lock is fair.
+    write_turn: Mutex<()>,
     /// Wakes [`maintain`] when the disk has refused a new chunk.
     fell_behind: Arc<Notify>,
     drives: Drives,
@@ -87,6 +93,7 @@ impl Store {
             history,
             prefetches,
             late,
+            write_turn: Mutex::default(),
             fell_behind: Arc::default(),
             drives,
             is_new,
@@ -210,6 +217,20 @@ impl Store {
     /// Waits until the disk has accepted its backlog of writes. Does not wait for a disk that is bypassed.
     pub async fn caught_up(&self) {
         while self.0.drives.healthy().next().is_some() && !self.0.late.names().is_empty() {
+            tokio::time::sleep(POLL).await;
+            self.0.write_late();
+        }
+    }
+
+    /// Waits until the disk can take a further chunk. Callers get their turns in order, and so share the disk's speed. Does not wait for
+    /// a disk that is bypassed, or has taken nothing for two seconds.
+    pub async fn writable(&self) {
+        let _turn = self.0.write_turn.lock().await;
+        // Small files never wait, so the backlog may never end. A turn therefore also ends once a full chunk's worth has left it.
+        let enough = self.0.late.names().accepted_bytes() + MAX_CHUNK as u64;
+        let is_behind =
+            |late: &Names| !late.is_empty() && !late.is_stalled() && late.accepted_bytes() < enough;
+        while is_behind(&self.0.late.names()) && self.takes_writes() {
             tokio::time::sleep(POLL).await;
             self.0.write_late();
         }
@@ -460,8 +481,9 @@ impl Store {
     /// Finishes writes, and unlocks the folders for the node's new process. New chunks stay in memory from now on.
     ///
     /// The chunks on disk remain readable, and each is verified as a whole. A drive is bypassed from the first chunk that the
-    /// new process has overwritten.
+    /// new process has overwritten. Under a memory limit, most chunks leave the memory, because both processes share that limit.
     pub async fn hand_over(&self) {
+        self.0.memory.shrink_to(limit::capped(self.0.settings.memory, HANDED_OVER_DIVISOR));
         join_all(self.0.drives.0.iter().map(Running::hand_over)).await;
     }
 
@@ -492,10 +514,7 @@ impl Inner {
     /// Lets the disk write a chunk that came while it was behind. Returns `false` if it is still behind.
     fn write_if_late(&self, name: NameRef<'_>) -> bool {
         let mut late = self.late.names();
-        if late.contains(name)
-            && let Some(chunk) = self.memory.get(Key::of(name), name)
-            && !self.write(&name.to_name(), chunk)
-        {
+        if late.contains(name) && !self.retry_write(&mut late, &name.to_name()) {
             return false;
         }
         late.remove(name);
@@ -506,14 +525,20 @@ impl Inner {
     fn write_late(&self) {
         let mut late = self.late.names();
         while let Some(name) = late.pop_first() {
-            // Others have left the memory.
-            if let Some(chunk) = self.memory.get(Key::of(name.as_name()), name.as_name())
-                && !self.write(&name, chunk)
-            {
+            if !self.retry_write(&mut late, &name) {
                 late.insert(name);
                 return;
             }
         }
+    }
+
+    /// Offers a late chunk to the disk again. Returns `false` if it is refused, and `true` if it is accepted or has left the memory.
+    fn retry_write(&self, late: &mut Names, name: &Name) -> bool {
+        let Some(chunk) = self.memory.get(Key::of(name.as_name()), name.as_name()) else { return true };
+        let len = chunk.bytes.len();
+        let is_accepted = self.write(name, chunk);
+        late.note_attempt(len, is_accepted);
+        is_accepted
     }
 }
 

@@ -7,9 +7,11 @@ use std::time::Duration;
 use fabric_chunk::purge::{Drive, purge};
 use fabric_chunk::{Chunk, DriveState, Keep, Stored, Tier};
 use fabric_content::Store;
+use fabric_content::chunk::CHUNK_LEN;
 use futures_util::future::BoxFuture;
 use naming::{Digest, Name, NameRef};
 use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
 
 use crate::world::{DIGEST, World};
 
@@ -17,6 +19,8 @@ use crate::world::{DIGEST, World};
 const READ_LIMIT: Duration = Duration::from_secs(1);
 /// The number of removals that the queue of a slow drive holds.
 const QUEUE_LEN: usize = 16;
+/// The number of chunks that may wait for a slow drive. It drops further ones.
+const WRITE_QUEUE_LEN: u32 = 8;
 
 pub struct Disk {
     world: World,
@@ -48,11 +52,33 @@ struct State {
     removal_time: Duration,
     /// The removals of purges that are not written yet.
     queued_removals: usize,
+    /// The time in which the drive writes one full chunk.
+    write_time: Duration,
+    /// The time at which a slow drive has written all that it has accepted.
+    busy_until: Option<Instant>,
 }
 
 impl State {
     fn has_healthy_drive(&self) -> bool {
         self.stalled.len() <= self.further_drives
+    }
+
+    /// Returns the time at which the full queue of a slow drive takes a chunk again. `None` if it does so now.
+    fn full_until(&self) -> Option<Instant> {
+        let free_at = self.busy_until?.checked_sub(self.write_time * WRITE_QUEUE_LEN)?;
+        (free_at > Instant::now()).then_some(free_at)
+    }
+
+    /// Adds a chunk to the work of a slow drive. Returns `false` if its queue is full.
+    fn queue_write(&mut self, chunk: &Chunk) -> bool {
+        if (chunk.bytes.len() as u64) < CHUNK_LEN {
+            return true;
+        }
+        if self.full_until().is_some() {
+            return false;
+        }
+        self.busy_until = self.busy_until.max(Some(Instant::now())).map(|start| start + self.write_time);
+        true
     }
 }
 
@@ -104,6 +130,11 @@ impl Disk {
     /// Lets purges take this time for each chunk.
     pub fn set_removal_time(&self, time: Duration) {
         self.state.lock().unwrap().removal_time = time;
+    }
+
+    /// Lets the drive take this time for each full chunk.
+    pub fn set_write_time(&self, time: Duration) {
+        self.state.lock().unwrap().write_time = time;
     }
 
     /// Lets stalled drives lose removals, as they do when their queues are full.
@@ -260,12 +291,24 @@ impl Store for Disk {
         if !state.has_healthy_drive() {
             return state.late.push(name);
         }
+        if !state.queue_write(&chunk) {
+            return;
+        }
         state.unpublished.push(name.clone());
         if let Some(gone) = state.disk.put(name, chunk, self.capacity) {
             state.unpublished.retain(|name| *name != gone);
             state.leaving.push(gone);
         }
         self.news.notify_waiters();
+    }
+
+    fn writable(&self) -> BoxFuture<'_, ()> {
+        let full_until = || self.state.lock().unwrap().full_until();
+        Box::pin(async move {
+            while let Some(time) = full_until() {
+                sleep_until(time).await;
+            }
+        })
     }
 
     fn remove(&self, name: NameRef<'_>) {

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use self::bytes::Partial;
 use super::download::Progress;
 use super::plan::{Memory, Pace, TRANSFER_BYTES};
-use super::{Body, Fragment, Read, ReadError, Retention, Run};
+use super::{Body, Fragment, Read, ReadError, Run};
 use crate::chunk::{self, CHUNK_LEN};
 use crate::extents::chunk_around;
 use crate::parallel::Meter;
@@ -306,7 +306,7 @@ impl Transfer {
                 if !self.outlives_readers() {
                     return None;
                 }
-                read.content.store().caught_up().await;
+                read.content.store().writable().await;
             }
             if run.skip > 0 && stripe.is_none() {
                 progress.give_way(position).await;
@@ -333,6 +333,12 @@ impl Transfer {
         }
     }
 
+    /// Whether this transfer waits for a disk that is behind, which would otherwise drop its chunks. A file of one chunk and a short
+    /// range do not wait: their clients want a quick answer, and they usually stay in memory until the disk has caught up.
+    fn waits_for_disk(&self) -> bool {
+        self.read.object().chunks() > 1 && self.range.end - self.range.start >= CHUNK_LEN
+    }
+
     /// Stores and checks a fragment, and returns it for the readers.
     async fn store(
         &self,
@@ -343,9 +349,8 @@ impl Transfer {
         let objects = self.read.content.objects();
         let object = self.read.object();
         let keep = self.read.keep_from(from);
-        if keep == Keep::Disk && self.read.retention() == Retention::Owned {
-            // A disk that is behind drops chunks, and this is the only copy in the zone.
-            self.read.content.store().caught_up().await;
+        if keep == Keep::Disk && self.waits_for_disk() {
+            self.read.content.store().writable().await;
         }
         self.read.ensure_digest().await?;
         let (fragment, memory) = match received {

@@ -47,15 +47,28 @@ impl Ranking {
             return vec![key];
         }
         let class = former.map_or_else(|| self.class_of(bytes, used), |former| former.class);
+        let evicted = self.evict_beyond(self.capacity - bytes);
+        self.insert(key, Entry { class, used: used.now, bytes });
+        self.cool();
+        evicted
+    }
+
+    /// Lowers the capacity, and returns the chunks that leave.
+    pub(crate) fn shrink_to(&mut self, capacity: u64) -> Vec<Key> {
+        self.capacity = capacity;
+        self.cool();
+        self.evict_beyond(capacity)
+    }
+
+    /// Removes chunks until at most `bytes` remain, and returns them.
+    fn evict_beyond(&mut self, bytes: u64) -> Vec<Key> {
         let mut evicted = Vec::new();
-        while self.bytes() + bytes > self.capacity
+        while self.bytes() > bytes
             && let Some((_, victim)) = self.victim()
         {
             self.take(victim);
             evicted.push(victim);
         }
-        self.insert(key, Entry { class, used: used.now, bytes });
-        self.cool();
         evicted
     }
 

@@ -81,3 +81,45 @@ async fn a_disk_that_was_behind_catches_up_without_a_pause() {
         tokio::time::advance(Duration::from_millis(20)).await;
     }
 }
+
+/// Opens a store whose disk holds far more than its queue and its memory.
+async fn with_large_disk(folder: &Path, faults: &Arc<Faults>) -> Store {
+    let disks = vec![DiskSettings::new(folder.to_owned(), 400 << 20)];
+    Store::open_with(Settings { memory: 16 << 20, disks }, tuning(), faulty(faults)).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_slow_disk_gets_all_chunks_of_many_transfers() {
+    let folder = TempDir::new().unwrap();
+    let faults = Arc::new(Faults::default());
+    let store = with_large_disk(folder.path(), &faults).await;
+    faults.set(Fault::IsSlow);
+    let content = chunk(0);
+    let transfer = async |first: usize| {
+        for number in first..first + 5 {
+            store.writable().await;
+            store.put(name(number), content.clone(), Keep::Disk);
+        }
+    };
+    futures_util::future::join_all((0..200).step_by(5).map(transfer)).await;
+    store.caught_up().await;
+    assert_eq!(store.count_leading((0..200).map(name).collect()).await, 200);
+}
+
+#[tokio::test]
+async fn a_stalled_disk_holds_a_transfer_for_two_seconds_in_all() {
+    let folder = TempDir::new().unwrap();
+    let faults = Arc::new(Faults::default());
+    let store = with_large_disk(folder.path(), &faults).await;
+    faults.set(Fault::Hangs);
+    let content = chunk(0);
+    tokio::time::pause();
+    let start = tokio::time::Instant::now();
+    for number in 0..200 {
+        store.writable().await;
+        store.put(name(number), content.clone(), Keep::Disk);
+    }
+    let waited = start.elapsed();
+    faults.set(Fault::None);
+    assert_eq!(waited.as_secs(), 2);
+}

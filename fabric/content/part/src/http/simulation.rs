@@ -11,6 +11,7 @@
 //! | `origins` | tests: origins that are slow, limit their rate, or have unusual headers |
 //! | `refusals` | tests: a refusal of one user or URL changes nothing for the others |
 //! | `short_failures` | tests: a single error brings no old version back, and an outage costs few requests |
+//! | `slow_drives` | tests: a drive that is slower than the origin loses no chunk of a download |
 //! | `stalled_drives` | tests: a drive that was out of use brings back no outdated file |
 //! | `fleet` | the nodes |
 //! | `client` | sends requests, and compares the responses with those of direct access |
@@ -30,6 +31,7 @@ mod origins;
 mod peers;
 mod refusals;
 mod short_failures;
+mod slow_drives;
 mod stalled_drives;
 mod web_server;
 

@@ -59,7 +59,7 @@ impl Transfer {
         if self.progress.fastest() >= Some(near) {
             self.ahead = None;
         } else {
-            self.read.content.store().caught_up().await;
+            self.read.content.store().writable().await;
         }
     }
 
