@@ -26,8 +26,6 @@ use crate::{Content, Fault, FetchedFrom, Object, Stripe};
 const ATTEMPTS: usize = 3;
 /// Chunks that the disk reads before the reader wants them. They wait in the store's memory, not with the reader.
 const DISK_AHEAD: u64 = 4;
-/// Maximum length of a range for which the disk reads pages, and not whole chunks.
-const MAX_SHORT: u64 = CHUNK_LEN / 2;
 
 /// Reads a [`Resolved`] range. It holds no fragment, so a slow client costs only the bytes that it has been lent.
 pub struct Reader {
@@ -331,10 +329,10 @@ impl Reader {
             None => false,
         };
         let mut found = objects.in_memory(candidates().next()?, &chunk_around(own, position));
-        let Range { start, end } = read.resolved.range;
-        let is_short = position < end && end - start <= MAX_SHORT && end - start < own.length;
+        let end = read.resolved.range.end;
+        let wants_part = position < end && !self.wants_all_of(index);
         for object in candidates() {
-            if found.is_none() && read.keep() == Keep::Disk && is_short {
+            if found.is_none() && read.keep() == Keep::Disk && wants_part {
                 found = Box::pin(objects.excerpt(object, &(position..end), read.is_framed())).await;
             }
             if found.is_none() && read.keep() == Keep::Disk {
@@ -350,7 +348,7 @@ impl Reader {
             objects.remove(own, fragment.range());
             return None;
         }
-        if was_on_disk || fragment.from == FetchedFrom::Disk && !is_short {
+        if was_on_disk || fragment.from == FetchedFrom::Disk {
             fragment.from = FetchedFrom::Disk;
             self.load_ahead(candidates().next()?, index);
         }
@@ -360,16 +358,27 @@ impl Reader {
         Some(fragment)
     }
 
-    /// Lets the disk read the chunks behind `index`.
+    /// Whether the range has all bytes of the chunk `index`. Of any other chunk, the disk reads only the pages that the range needs.
+    fn wants_all_of(&self, index: u64) -> bool {
+        let chunk = chunk_around(self.object(), index * CHUNK_LEN);
+        let range = &self.read.resolved.range;
+        range.start <= chunk.start && chunk.end <= range.end
+    }
+
+    /// Lets the disk read the whole chunks of the range behind `index`.
     fn load_ahead(&mut self, object: &Object, index: u64) {
         let last = self.loading.back().map_or(index, |(last, _)| *last);
         let next = last + 1..self.rest.end.div_ceil(CHUNK_LEN).min(index + 1 + DISK_AHEAD);
-        let wanted = next.filter(|next| {
-            self.read.resolved.stripe.is_none_or(|stripe| stripe == Stripe::at(next * CHUNK_LEN))
-        });
-        let loads = &self.read.content.objects().loads;
-        self.loading
-            .extend(wanted.filter_map(|next| Some((next, loads.prefetch(object.chunk(next).ok()?)?))));
+        for index in next {
+            let stripe = Stripe::at(index * CHUNK_LEN);
+            if self.wants_all_of(index)
+                && self.read.resolved.stripe.is_none_or(|wanted| wanted == stripe)
+                && let Ok(name) = object.chunk(index)
+                && let Some(load) = self.read.content.objects().loads.prefetch(name)
+            {
+                self.loading.push_back((index, load));
+            }
+        }
     }
 }
 
