@@ -135,7 +135,7 @@ pub struct RunOptions {
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub admin: Option<SocketAddr>,
     /// Bytes for the items of memcached, such as 64MiB. Overrides `memory` in `[embedded]`. With --mirror: for the cache, by default
-    /// a tenth of the machine's memory.
+    /// a tenth of the machine's memory, or up to half of a memory limit.
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     pub memory: Option<ByteSize>,
     /// Where the node keeps what outlives it. Overrides `data` in `[node]`. Without either: STATE_DIRECTORY, which systemd

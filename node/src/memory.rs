@@ -16,6 +16,8 @@ use crate::parts;
 const PROCESS_BYTES: u64 = 128 << 20;
 /// The allocator rounds sizes up, and keeps freed pages for some seconds. It is allowed this fraction of all other memory.
 const ALLOCATOR_DIVISOR: u64 = 8;
+/// The defaults leave this fraction of a memory limit to connections. Their worst case, in which all are stalled, would leave nothing.
+const CONNECTIONS_DIVISOR: u64 = 8;
 /// The part of [`PROCESS_BYTES`] that does not shrink under a memory limit.
 const MIN_PROCESS_BYTES: u64 = 24 << 20;
 /// The memory that a busy node needs beside its caches and buffers, even with empty tables.
@@ -54,9 +56,27 @@ pub(crate) fn detect_limit(reads_machine: bool) -> Result<(), String> {
 
 /// Returns the footprint of a node with this configuration, which must have no errors.
 pub(crate) fn footprint(document: &Document<'_>) -> Footprint {
-    let mut sum: Footprint = parts::all().iter().map(|kind| kind.footprint(document)).sum();
-    sum.buffers = Node::read(document).buffers.unwrap_or(default_buffers(sum));
-    with_overhead(sum)
+    let parts = footprint_of_parts(document);
+    with_overhead(Footprint { caches: parts.caches.saturating_add(cache_growth(document)), ..parts })
+}
+
+/// Returns the sum of the parts' footprints with the node's `buffers`, before the file cache has [grown](cache_growth).
+fn footprint_of_parts(document: &Document<'_>) -> Footprint {
+    let sum: Footprint = parts::all().iter().map(|kind| kind.footprint(document)).sum();
+    Footprint { buffers: Node::read(document).buffers.unwrap_or(default_buffers(sum)), ..sum }
+}
+
+/// Returns the bytes that the file cache adds to its default size: those that all other shares leave of a memory limit.
+pub(crate) fn cache_growth(document: &Document<'_>) -> u64 {
+    let Some((limit, content)) = limit::get().zip(content_part::Config::read(document)) else { return 0 };
+    let parts = footprint_of_parts(document);
+    let connections = parts.connections.min(limit / CONNECTIONS_DIVISOR);
+    unused(limit, Footprint { connections, ..parts }).min(content.max_growth) >> 20 << 20
+}
+
+/// Returns the bytes that the parts can take beyond their footprint, until the process reaches `limit`.
+fn unused(limit: u64, parts: Footprint) -> u64 {
+    limit.saturating_sub(with_overhead(parts).total()) / (ALLOCATOR_DIVISOR + 1) * ALLOCATOR_DIVISOR
 }
 
 /// Adds the process and its allocator to the footprint of the parts.
@@ -68,14 +88,11 @@ fn with_overhead(parts: Footprint) -> Footprint {
 /// Returns the buffers that the parts ask for, or as much of them as the limit leaves.
 fn default_buffers(parts: Footprint) -> u64 {
     let Some(limit) = limit::get() else { return parts.buffers };
-    let left_beside = |connections| {
-        let rest = with_overhead(Footprint { buffers: 0, connections, ..parts });
-        limit.saturating_sub(rest.total()) / (ALLOCATOR_DIVISOR + 1) * ALLOCATOR_DIVISOR
-    };
+    let left_beside = |connections| unused(limit, Footprint { buffers: 0, connections, ..parts });
     // A small budget comes before the connections, and the least one even before full tables, which are rare.
     let least = MIN_BUDGET_BYTES.clamp(limit / 32, limit / 4);
     let small = left_beside(0).min(SMALL_BUDGET_BYTES);
-    let large = left_beside(parts.connections.min(limit / 8));
+    let large = left_beside(parts.connections.min(limit / CONNECTIONS_DIVISOR));
     parts.buffers.min(least.max(small).max(large) >> 20 << 20)
 }
 
@@ -102,10 +119,10 @@ pub(crate) fn check(document: &Document<'_>) {
     }
 }
 
-/// Returns whether the [`footprint`] differs between machines, because the file cache has its default size.
+/// Returns whether the [`footprint`] differs between machines, because the file cache has its default size and no limit.
 pub(crate) fn depends_on_machine(document: &Document<'_>) -> bool {
     let is_default = document.values().get("content").is_some_and(|content| content.get("memory").is_none());
-    is_default && content_part::Config::read(document).is_some_and(|content| content.default_memory_varies())
+    is_default && limit::get().is_none()
 }
 
 /// Describes a footprint for `check` and the log, beginning with "at most".

@@ -114,15 +114,16 @@ impl Mirrors {
     }
 
     /// Prints the settings for clients to standard error. `serves` are the words of the `ready:` line, which have the ports.
-    pub(crate) fn explain(&self, serves: &[String], format: Format) {
-        let lines = self.explanation(serves);
+    /// `memory` is the size of the cache.
+    pub(crate) fn explain(&self, serves: &[String], memory: ByteSize, format: Format) {
+        let lines = self.explanation(serves, memory);
         match format {
             Format::Text => lines.iter().for_each(say_error),
             Format::Json => tracing::info!(settings = lines.join("\n"), "settings for clients"),
         }
     }
 
-    fn explanation(&self, serves: &[String]) -> Vec<String> {
+    fn explanation(&self, serves: &[String], memory: ByteSize) -> Vec<String> {
         let port = |name: &str| {
             let address = serves.iter().find_map(|words| words.strip_prefix(name)?.strip_prefix(" http://"));
             address.and_then(|address| address.trim_end_matches('/').rsplit(':').next()?.parse().ok())
@@ -148,8 +149,7 @@ impl Mirrors {
         if self.mirrors.iter().filter(|mirror| mirror.preset != Preset::Registry).count() > 1 {
             lines.push("Put a password into its mirror's URL at the client. One in .netrc would reach each mirror that asks for a password.".to_owned());
         }
-        let Self { memory, capacity, disk, .. } = self;
-        let memory = memory.unwrap_or(ByteSize(content_part::Config::default_memory(true)));
+        let Self { capacity, disk, .. } = self;
         lines.push(format!("The cache has {memory} of memory, and {capacity} in {}.", disk.display()));
         if self.clients.is_empty() || self.listen.ip().is_loopback() {
             lines.push("Only this machine may read. For others, give both --listen 0.0.0.0:9340 and --clients NETWORK.".to_owned());

@@ -14,7 +14,7 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::Pid;
 use node_budget::Budget;
 use node_part::barrier::Barrier;
-use node_part::config::{File, Problem};
+use node_part::config::{ByteSize, File, Problem};
 use node_part::kind::{Shared, Wiring};
 use node_part::node::Node;
 use node_part::terminal::Escaped;
@@ -99,6 +99,7 @@ fn run_after(
     let mut wiring = Wiring {
         node: config.node.clone(),
         budget,
+        cache_growth: memory::cache_growth(&file.document()),
         sampling: telemetry.sampling,
         tracer,
         traced_keys: config.telemetry.keys,
@@ -120,8 +121,11 @@ fn run_after(
     runtime.spawn(Heartbeat::new("main runtime").beat_forever());
     watchdog::start(if switch.is_some() { Scope::Vital } else { Scope::All })?;
     runtime.spawn(gather::serve(calls, Arc::clone(&reloader)));
-    let explain =
-        |serves: &[String]| mirrors.iter().for_each(|mirrors| mirrors.explain(serves, telemetry.format));
+    let explain = |serves: &[String]| {
+        mirrors
+            .iter()
+            .for_each(|mirrors| mirrors.explain(serves, ByteSize(footprint.caches), telemetry.format))
+    };
     let served = runtime.block_on(serve(&reloader, config, predecessor, gatherer, running, opened, explain));
     runtime.shutdown_timeout(Duration::from_millis(100));
     served

@@ -106,6 +106,8 @@ pub struct Wiring {
     pub node: Node,
     /// The memory for the buffers of all parts.
     pub budget: Budget,
+    /// The bytes of the memory limit that no part needs, and that the file cache adds to its default size.
+    pub cache_growth: u64,
     /// Which requests are traced.
     pub sampling: Sampling,
     /// Makes spans, if there is a collector.

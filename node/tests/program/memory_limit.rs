@@ -67,12 +67,15 @@ fn the_default_cache_follows_the_machine_and_the_buffers_do_not() {
     let meminfo = fs::read_to_string("/proc/meminfo").unwrap();
     let huge = meminfo.lines().find_map(|line| line.strip_prefix("Hugetlb:")).unwrap_or("0");
     let huge_kib: u64 = huge.split_whitespace().next().unwrap().parse().unwrap();
-    let tenth_mib = (number("/proc/meminfo") - huge_kib) / 1024 / 10;
-    let default_mib = tenth_mib.min(number("/proc/sys/vm/max_map_count") / 2).max(256);
+    let ram_mib = (number("/proc/meminfo") - huge_kib) / 1024;
+    let default_mib = (ram_mib / 10).min(number("/proc/sys/vm/max_map_count") / 2).max(256);
     let folder = fresh_directory();
     for (limit, more, caches_mib, buffers_mib) in [
         ("none", "", default_mib, 384),
-        ("10GiB", "", default_mib.min(1024), 384),
+        ("4GiB", "", (ram_mib / 2).min(2048), 384),
+        // A limit may exceed the machine's memory.
+        ("1TiB", "", (ram_mib / 2).min(number("/proc/sys/vm/max_map_count") / 2), 384),
+        ("4GiB", "memory = '256MiB'", 256, 384),
         ("none", "memory = '1GiB'", 1024, 1152),
     ] {
         let shares = memory(limited(limit).arg("check"), &configure(&folder, more));
@@ -82,7 +85,7 @@ fn the_default_cache_follows_the_machine_and_the_buffers_do_not() {
 }
 
 #[test]
-fn defaults_fit_each_limit_and_a_large_one_changes_nothing() {
+fn defaults_fit_each_limit_and_a_large_one_changes_only_the_cache() {
     let file = configure(&fresh_directory(), "");
     for limit in [256, 300, 512, 1024, 2048, 4096, 8192] {
         let report = said(limited(&format!("{limit}MiB")).arg("check").arg(&file), 0);
@@ -91,14 +94,30 @@ fn defaults_fit_each_limit_and_a_large_one_changes_nothing() {
     // `--text-only` takes the defaults of a small machine.
     let [large, unlimited] =
         ["8GiB", "none"].map(|limit| memory(limited(limit).args(["check", "--text-only"]), &file));
-    assert_eq!(large["total"], unlimited["total"]);
-    assert_eq!(
-        [&unlimited["caches"], &unlimited["buffers"], &large["limit"]],
-        [256 * MIB, 384 * MIB, 8192 * MIB].map(Value::from).each_ref()
-    );
+    let shares = |memory: &Value| ["caches", "buffers"].map(|share| memory[share].as_u64().unwrap() / MIB);
+    assert_eq!([shares(&unlimited), shares(&large)], [[256, 384], [4096, 384]]);
+    assert_eq!(large["limit"], 8192 * MIB);
     for wrong in ["256", "much"] {
         assert_has(&said(limited(wrong).arg("check").arg(&file), 1), &["give a size of at least 16MiB"]);
     }
+}
+
+#[test]
+fn the_cache_gets_the_memory_that_other_shares_leave() {
+    let folder = fresh_directory();
+    let shares = |more: &str| {
+        let shares = memory(limited("2GiB").args(["check", "--text-only"]), &configure(&folder, more));
+        ["caches", "buffers"].map(|share| shares[share].as_u64().unwrap() / MIB)
+    };
+    let [alone, buffers] = shares("");
+    assert!((768..=1024).contains(&alone), "{alone} MiB");
+    assert_eq!(buffers, shares("memory = '205MiB'")[1], "the buffers are those of a tenth");
+    let [both, _] = shares("[embedded]\nlisten = '127.0.0.1:0'\nmemory = '256MiB'");
+    assert!(both <= alone, "the other cache comes first");
+    let node = start("2GiB", &configure(&folder, ""));
+    assert_eq!(node.status()["content"]["store"]["memory"]["capacity"], alone * MIB);
+    drop(node);
+    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
@@ -106,9 +125,8 @@ fn check_of_the_text_says_when_its_figures_depend_on_the_machine() {
     let folder = fresh_directory();
     for (limit, more, check, is_assumed) in [
         ("none", "", "check --text-only", true),
-        ("8GiB", "", "check --text-only", true),
-        // This limit sets the default on every machine.
-        ("2GiB", "", "check --text-only", false),
+        // A limit sets the default on every machine that has as much memory.
+        ("8GiB", "", "check --text-only", false),
         ("none", "memory = '256MiB'", "check --text-only", false),
         ("none", "", "check", false),
     ] {

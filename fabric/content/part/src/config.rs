@@ -45,6 +45,8 @@ pub struct Config {
     pub max_connections: usize,
     /// Bytes of memory for chunks.
     pub memory: u64,
+    /// The most bytes that the node may add to `memory` from the unused part of its memory limit. 0 if the key is set.
+    pub max_growth: u64,
     /// The part of `memory` that the default of `buffers` follows. It lacks what a large machine adds to the default of `memory`.
     pub memory_for_buffers: u64,
     /// The drives for chunks.
@@ -86,14 +88,14 @@ impl Place {
 
 impl Default for Config {
     fn default() -> Self {
-        let memory = Self::default_memory(false);
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 9340)),
             clients: loopback(),
             max_connections: limit::get().map_or(u64::MAX, |bytes| bytes / LIMIT_PER_CONNECTION).min(4096)
                 as usize,
-            memory,
-            memory_for_buffers: memory.min(SMALL_MEMORY),
+            memory: SMALL_MEMORY,
+            max_growth: 0,
+            memory_for_buffers: SMALL_MEMORY,
             disks: Vec::new(),
             tls: None,
             log_requests: false,
@@ -107,19 +109,17 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns the default of `memory`, which follows the [`machine`]. Under a memory limit, the queues and the index of a disk need a part of it.
-    pub fn default_memory(has_disk: bool) -> u64 {
-        Self::default_memory_on(machine::cache_bytes(), has_disk)
-    }
-
-    /// Returns whether the default of `memory` differs between machines. Under a small memory limit, it is the same on all.
-    pub fn default_memory_varies(&self) -> bool {
-        let has_disk = !self.disks.is_empty();
-        Self::default_memory_on(0, has_disk) != Self::default_memory_on(u64::MAX, has_disk)
-    }
-
-    fn default_memory_on(machine_cache_bytes: u64, has_disk: bool) -> u64 {
-        limit::capped(machine_cache_bytes.max(SMALL_MEMORY), if has_disk { 10 } else { 4 })
+    /// Sets the default of `memory`. Without a memory limit, it follows the [`machine`]. Under a limit, it is a share that fits beside
+    /// all other parts, and [grows](Self::max_growth) by the memory that they leave, up to half of the limit.
+    fn set_default_memory(&mut self) {
+        if let Some(limit) = limit::get() {
+            self.memory = limit::capped(SMALL_MEMORY, if self.disks.is_empty() { 4 } else { 10 });
+            let most = (limit / 2).min(machine::max_cache_bytes().unwrap_or(u64::MAX));
+            self.max_growth = most.saturating_sub(self.memory);
+        } else {
+            self.memory = machine::cache_bytes().max(SMALL_MEMORY);
+        }
+        self.memory_for_buffers = self.memory.min(SMALL_MEMORY);
     }
 
     /// Returns the bytes that the node can keep.
@@ -162,8 +162,12 @@ fn content(mut table: Reader<'_, '_>, document: &Document<'_>, config: &mut Conf
         config.disks.push(disk.clone());
         table.advise("capacity", move || on_drive(&path, move |_| disk.check_space()).flatten());
     }
-    config.memory = memory.unwrap_or_else(|| Config::default_memory(!config.disks.is_empty()));
-    config.memory_for_buffers = memory.unwrap_or(config.memory.min(SMALL_MEMORY));
+    if let Some(memory) = memory {
+        config.memory = memory;
+        config.memory_for_buffers = memory;
+    } else {
+        config.set_default_memory();
+    }
     config.http2 = table.boolean("http2").is_none_or(|offers| offers.value);
     config.log_requests = table.boolean("log_requests").is_some_and(|log| log.value);
     config.peer_bandwidth = bandwidth(&mut table, "peer_bandwidth");

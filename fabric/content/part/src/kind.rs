@@ -93,7 +93,8 @@ impl Kind for Content {
     }
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
-        let Some(config) = Config::read(document) else { return Ok(None) };
+        let Some(mut config) = Config::read(document) else { return Ok(None) };
+        config.memory += config.max_growth.min(wiring.cache_growth);
         let Some(channels) = self.channels.take() else {
             return Err(format!("{}; then restart the node", self.failure).into());
         };

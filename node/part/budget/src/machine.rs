@@ -1,4 +1,4 @@
-//! The part of the machine's memory that the file cache takes by default.
+//! The part of the machine's memory that the file cache takes by default, and the most that it takes under a memory limit.
 //!
 //! The binary calls [`detect`] once, before it reads the configuration.
 
@@ -10,26 +10,46 @@ const RAM_DIVISOR: u64 = 10;
 /// The kernel's default of `vm.max_map_count`.
 const DEFAULT_MAPPINGS: u64 = 65_530;
 
-static CACHE_BYTES: OnceLock<u64> = OnceLock::new();
+static MACHINE: OnceLock<Option<Machine>> = OnceLock::new();
+
+#[derive(Clone, Copy)]
+struct Machine {
+    /// The RAM without the reserved huge pages.
+    ram_mib: u64,
+    /// The value of `vm.max_map_count`.
+    mappings: u64,
+}
+
+impl Machine {
+    /// Returns a fraction of the RAM in whole MiB, as far as the mappings allow it.
+    fn share(self, divisor: u64) -> u64 {
+        // Each cached MiB can be a mapping. Buffers, threads and the allocator get the other half.
+        (self.ram_mib / divisor).min(self.mappings / 2) << 20
+    }
+}
 
 /// Measures the machine. `read` returns the text of a file. Only the first call has an effect.
 pub fn detect(read: impl Fn(&Path) -> Option<String>) {
-    _ = CACHE_BYTES.set(measure(read).unwrap_or(0));
+    _ = MACHINE.set(measure(read));
 }
 
 /// Returns the bytes that the machine has for cached chunks, in whole MiB. Returns 0 if the machine is unknown.
 pub fn cache_bytes() -> u64 {
-    CACHE_BYTES.get().copied().unwrap_or(0)
+    MACHINE.get().copied().flatten().map_or(0, |machine| machine.share(RAM_DIVISOR))
 }
 
-fn measure(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+/// Returns the most bytes that the cache takes by default under a memory limit, which may exceed the RAM. `None` if the machine is unknown.
+pub fn max_cache_bytes() -> Option<u64> {
+    MACHINE.get().copied().flatten().map(|machine| machine.share(2))
+}
+
+fn measure(read: impl Fn(&Path) -> Option<String>) -> Option<Machine> {
     let meminfo = read(Path::new("/proc/meminfo"))?;
     let ram_kib = ordinary_ram_kib(&meminfo)?;
     let mappings = read(Path::new("/proc/sys/vm/max_map_count"))
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(DEFAULT_MAPPINGS);
-    // Each cached MiB can be a mapping. Buffers, threads and the allocator get the other half.
-    Some(((ram_kib >> 10) / RAM_DIVISOR).min(mappings / 2) << 20)
+    Some(Machine { ram_mib: ram_kib >> 10, mappings })
 }
 
 /// Returns the RAM without the reserved huge pages, which cannot hold chunks.
@@ -52,7 +72,7 @@ mod tests {
         let meminfo = format!("MemTotal:   {} kB\nMemFree:   1024 kB\n", ram_gib << 20);
         let read =
             |path: &Path| Some(if path.ends_with("meminfo") { meminfo.clone() } else { mappings.to_owned() });
-        measure(read).map(|bytes| bytes >> 20)
+        measure(read).map(|machine| machine.share(RAM_DIVISOR) >> 20)
     }
 
     #[test]
@@ -61,7 +81,7 @@ mod tests {
         assert_eq!(cache_mib(1000, "65530\n"), Some(32_765));
         assert_eq!(cache_mib(1000, ""), Some(32_765));
         assert_eq!(cache_mib(1000, "1048576\n"), Some(102_400));
-        assert_eq!(measure(|_| None), None);
+        assert!(measure(|_| None).is_none());
     }
 
     #[test]
