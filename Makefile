@@ -41,10 +41,12 @@ BUILD_DRIVER = ops/cargo build --profile $(DRIVER) $(DRIVER_PACKAGES) --features
 BUILD_BENCH = $(if $(SMARTSWITCH_BIN),$(BUILD_DRIVER),$(PROGRAMS))
 BENCH_FOLDER = $(if $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/$(DRIVER),$(RELEASE))
 BENCH = $(BENCH_FOLDER)/$@ $(if $(JSON),--json $(JSON)) $(ARGS)
+# The arguments of a benchmark in Python.
+BENCH_ARGUMENTS = $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON)) $(ARGS)
 # `ops/setup soak` installs h11 and h2 for the differential test.
 DIFFERENTIAL := env PYTHONPATH=$(CACHE)/differential/python python3 -B -m cluster-tests.differential
 
-.PHONY: help env build run demo demo-switch top install package package-no-dpdk image hdfs-jar quick test-without-root test test-one test-all test-pci test-debian-13 test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-hits bench-jobs bench-buckets bench-hdfs bench-racks bench-stream fuzz
+.PHONY: help env build run demo demo-switch top install package package-no-dpdk image hdfs-jar quick test-without-root test test-one test-all test-pci test-debian-13 test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-hits bench-crowds bench-disk-image bench-jobs bench-buckets bench-hdfs bench-racks bench-stream fuzz
 
 # `##@` begins a group, and `##` describes a target. The awk program wraps the descriptions at 80 columns.
 help:
@@ -224,15 +226,23 @@ endif
 
 bench-hits: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Hits from memory and disk beside nginx, under a memory limit, with and without TLS. ONLY=zipf, RUNS=3. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
-	python3 -B -m cluster-tests.hits $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON)) $(ARGS)
+	python3 -B -m cluster-tests.hits $(BENCH_ARGUMENTS)
+
+bench-crowds: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Four racks download a large file with curl, boto3 and hf_transfer, beside nginx. ONLY=boto3, RUNS=3. Needs root. (*)
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
+	python3 -B -m cluster-tests.crowds $(BENCH_ARGUMENTS)
+
+bench-disk-image: $(if $(SMARTSWITCH_BIN),,setup-bench) ## qemu-img reads a distant disk image: direct, nginx with slices, and a node. RUNS=3. Needs root. (*)
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
+	python3 -B -m cluster-tests.disk_image $(BENCH_ARGUMENTS)
 
 bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
-	python3 -B -m cluster-tests.jobs $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON)) $(ARGS)
+	python3 -B -m cluster-tests.jobs $(BENCH_ARGUMENTS)
 
 bench-buckets: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real readers of a private bucket: direct, a first and a second run. ONLY=s3a, RUNS=3. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
-	python3 -B -m cluster-tests.buckets $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON)) $(ARGS)
+	python3 -B -m cluster-tests.buckets $(BENCH_ARGUMENTS)
 
 bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, jobs in three racks, and Parquet queries. ONLY_JOB=1 or ONLY_TABLES=1 for a part. (*)
 	$(BUILD_BENCH)

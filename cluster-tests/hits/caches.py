@@ -1,8 +1,7 @@
-"""The origin, and the two caches in front of it."""
+"""The two caches, in front of the same origin."""
 
 import contextlib
 import os
-import random
 import shlex
 import shutil
 from collections.abc import Iterator
@@ -21,34 +20,6 @@ LIMIT_MIB = 1024
 # The node's disk is this much larger than all files, so that it evicts nothing.
 CAPACITY_FACTOR = 1.5
 MIN_CAPACITY_MIB = 1024
-# The modification time of all files. A recent `Last-Modified` would be a weak validator.
-MODIFIED_S = 1_700_000_000
-
-
-class Origin(Shell):
-    """Serves `/LENGTH/NAME` for any name, from one file for each length."""
-
-    def __init__(self, sandbox: Sandbox, files: list[File]) -> None:
-        super().__init__(sandbox.new_home(), sandbox.ca)
-        self.sandbox = sandbox
-        for length in {file.length for file in files}:
-            path = self.home / str(length)
-            path.write_bytes(random.Random(length).randbytes(length))
-            os.utime(path, (MODIFIED_S, MODIFIED_S))
-
-    def running(self) -> contextlib.AbstractContextManager[None]:
-        files = nginx.location(r"~ ^(/\d+)/", "try_files $1 =404;", nginx.header("Cache-Control", "public, max-age=86400"))
-        directives = f"""
-            log_format short '$body_bytes_sent'; access_log requests short; default_type application/octet-stream;
-            server {{ listen {ORIGIN}; root .; {files} }}
-        """
-        return nginx.running(self.sandbox, self, directives)
-
-    def take_sent_bytes(self) -> int:
-        """Returns the bytes of the bodies that were sent since the last call."""
-        sent = sum(map(int, self.read("requests").split()))
-        os.truncate(self.home / "requests", 0)
-        return sent
 
 
 class Cache(Shell):

@@ -9,8 +9,9 @@ from pathlib import Path
 
 from ..rig.cpu import cpu_seconds, machine_cpu_seconds
 from ..rig.expectations import Failure, expect
+from ..rig.file_origin import FileOrigin
 from ..rig.sandbox import Sandbox
-from .caches import HOST, Cache, NginxCache, NodeCache, Origin
+from .caches import HOST, ORIGIN, Cache, NginxCache, NodeCache
 from .client import Client
 from .table import Result, Sample
 from .workloads import File, Read, Workload
@@ -36,11 +37,13 @@ def measure_all(folder: Path, binary: Path, plan: Plan) -> Iterator[Result]:
     sandbox = Sandbox(folder, [HOST])
     sandbox.relocate({HOST: "127.0.0.1"})
     files = list(dict.fromkeys(file for workload in plan.workloads for file in workload.files))
-    origin = Origin(sandbox, files)
+    origin = FileOrigin(sandbox)
+    for length in {file.length for file in files}:
+        origin.add_random(length)
     # BBR paces with a timer for each packet. In a virtual machine, those can take half of a sender's CPU time.
     origin.run("ip route replace local 127.0.0.1 dev lo table local congctl cubic")
     bench = Bench(origin, NodeCache(sandbox, binary, files), NginxCache(sandbox), plan)
-    with origin.running(), bench.node.running(), bench.nginx.running():
+    with origin.running(ORIGIN), bench.node.running(), bench.nginx.running():
         start = time.monotonic()
         bench.fill(files)
         print(f"filled both caches in {time.monotonic() - start:.0f} s", file=sys.stderr)
@@ -49,7 +52,7 @@ def measure_all(folder: Path, binary: Path, plan: Plan) -> Iterator[Result]:
 
 
 class Bench:
-    def __init__(self, origin: Origin, node: Cache, nginx: Cache, plan: Plan) -> None:
+    def __init__(self, origin: FileOrigin, node: Cache, nginx: Cache, plan: Plan) -> None:
         self.origin = origin
         self.node = node
         self.nginx = nginx
@@ -80,11 +83,11 @@ class Bench:
     def _fetched_bytes(self, cache: Cache, batch: tuple[Read, ...]) -> int:
         """Reads the batch, and returns the bytes that the origin has sent for it."""
         self.client.fetch(cache.url(tls=False), batch, FILL_READERS)
-        return self.origin.take_sent_bytes()
+        return self.origin.take_traffic().body_bytes
 
     def _sample(self, cache: Cache, batches: Iterator[tuple[Read, ...]], readers: int, *, tls: bool) -> Sample:
         sample = Sample()
-        self.origin.take_sent_bytes()
+        self.origin.take_traffic()
         cpu_before = cpu_seconds(cache)
         drive_before = cache.drive_bytes()
         while sample.seconds < self.plan.seconds:
@@ -96,6 +99,6 @@ class Bench:
             sample.body_bytes += sum(read.length for read in batch)
         sample.cpu_seconds = cpu_seconds(cache) - cpu_before
         sample.drive_bytes = cache.drive_bytes() - drive_before
-        missed = self.origin.take_sent_bytes()
+        missed = self.origin.take_traffic().body_bytes
         expect(missed <= MAX_MISS_SHARE * sample.body_bytes, f"{cache.name} has fetched {missed} bytes of cached files again")
         return sample

@@ -3,14 +3,11 @@
 workloads/ has the jobs, and measure.py takes each through the columns. results/methods.md describes the method.
 """
 
-import argparse
-import os
-import shutil
 import sys
-from pathlib import Path
 
+from ..rig import benchmark
 from ..rig.isolation import isolate
-from ..rig.results import ResultFile, add_save_option
+from ..rig.results import ResultFile
 from . import table
 from .job import PROGRAMS, PYTHON_PACKAGES
 from .measure import measure_all
@@ -21,20 +18,9 @@ RUN_TIMEOUT_S = 1200
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.jobs", description=__doc__)
-    parser.add_argument("binary", type=Path)
+    parser = benchmark.new_parser("jobs", __doc__)
     parser.add_argument("--only", action="append", choices=sorted({job.name for job in JOBS}), help="run this job; may be repeated")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="save each measurement")
-    parser.add_argument("--runs", type=int, default=3, metavar="N", help="print the medians of N runs (default: 3)")
-    add_save_option(parser)
-    parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
-    options = parser.parse_args()
-    if options.runs < 1:
-        parser.error("--runs must be at least 1")
-    if not shutil.which(options.binary.resolve()):
-        parser.error(f"{options.binary} is not an executable file")
-    if os.geteuid():
-        parser.error("network namespaces need root")
+    options = benchmark.parse_options(parser)
     if not (PYTHON_PACKAGES / "pip").exists() or not PROGRAMS.exists():
         parser.error("the pinned clients are missing; run ops/setup bench, with micromamba in the PATH")
     if not options.folder:

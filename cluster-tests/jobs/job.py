@@ -8,11 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ..rig.expectations import expect
+from ..rig.file_origin import MODIFIED_S
 from ..rig.sandbox import CACHE, CURL, Sandbox, Shell
 
 MIB = 1 << 20
-# The modification time of all files. A recent `Last-Modified` would be a weak validator.
-MODIFIED_S = 1_700_000_000
 # The clients of requirements.txt.
 PYTHON_PACKAGES = CACHE / "jobs/python"
 # The clients of conda-forge.txt.
