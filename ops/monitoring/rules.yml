@@ -261,7 +261,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests for origin `{{ $labels.origin }}` at node {{ $labels.instance }} get a 5xx status, 429, 407 or a cut body."
-          action: "Run `smartswitch status` on the host, and request a file from the origin there with `curl -v`. See docs/troubleshooting.md#alerts-on-requests."
+          action: "Run `smartswitch status` on the host, and request a file from the origin there with `curl -v`. See docs/troubleshooting.md#symptoms."
 
       - alert: SmartSwitchHttpRequestsSlow
         # Clients with a timeout below 2.5 s show only as `gave_up`.
@@ -276,7 +276,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests for origin `{{ $labels.origin }}` at node {{ $labels.instance }} wait over 2.5 s for their headers, or are given up."
-          action: "Time a request to the origin from the host with `curl`. If that is fast, check the cache disks and the peers. See docs/troubleshooting.md#alerts-on-requests."
+          action: "Time a request to the origin from the host with `curl`. If that is fast, check the cache disks and the peers. See docs/troubleshooting.md#symptoms."
 
       - alert: SmartSwitchPoolRequestsFail
         # One dead server of a large pool fails only a small share of the requests. Each verb counts alone, or reads would hide failed writes.
@@ -287,7 +287,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the `{{ $labels.verb }}` requests for pool {{ $labels.pool }} at node {{ $labels.instance }} fail."
-          action: "`smartswitch top` on the host shows each server. Look for one that is unreachable from there, or out of memory. See docs/troubleshooting.md#alerts-on-requests."
+          action: "`smartswitch top` on the host shows each server. Look for one that is unreachable from there, or out of memory. See docs/troubleshooting.md#symptoms."
 
       - alert: SmartSwitchPoolServerSlow
         expr: >-
@@ -297,7 +297,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Server {{ $labels.server }} of pool {{ $labels.pool }} takes {{ $value | humanizeDuration }} on average to answer node {{ $labels.instance }}."
-          action: "Check the server's host for swapping and CPU load, and the network to it. See docs/troubleshooting.md#alerts-on-requests."
+          action: "Check the server's host for swapping and CPU load, and the network to it. See docs/troubleshooting.md#symptoms."
 
       - alert: SmartSwitchHdfsReadsFail
         expr: >-
@@ -307,7 +307,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the HDFS reads at node {{ $labels.instance }} fail."
-          action: "Check the DataNodes with `hdfs dfsadmin -report`, and that the host reaches them. See docs/troubleshooting.md#alerts-on-requests."
+          action: "Check the DataNodes with `hdfs dfsadmin -report`, and that the host reaches them. See docs/troubleshooting.md#symptoms."
 
       - alert: SmartSwitchHdfsReadsSlow
         expr: >-
@@ -321,7 +321,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the HDFS reads at node {{ $labels.instance }} wait over 2.5 s for their first bytes, or are given up."
-          action: "Look for a DataNode that hangs or is overloaded. Then check the cache disks and the peers. See docs/troubleshooting.md#alerts-on-requests."
+          action: "Look for a DataNode that hangs or is overloaded. Then check the cache disks and the peers. See docs/troubleshooting.md#symptoms."
 
       - alert: SmartSwitchKafkaRequestsFail
         expr: >-
@@ -331,7 +331,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the Kafka requests at node {{ $labels.instance }} fail."
-          action: "`smartswitch stream status` names unreachable brokers and stopped views. Also look for partitions without a leader. See docs/troubleshooting.md#alerts-on-requests."
+          action: "`smartswitch stream status` names unreachable brokers and stopped views. Also look for partitions without a leader. See docs/troubleshooting.md#symptoms."
 
       - alert: SmartSwitchKafkaRequestsSlow
         expr: >-
@@ -342,4 +342,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the Kafka requests at node {{ $labels.instance }} wait over 2.5 s longer than their clients intend."
-          action: "Check the brokers' load, their quotas, and replicas that lag. See docs/troubleshooting.md#alerts-on-requests."
+          action: "Check the brokers' load, their quotas, and replicas that lag. See docs/troubleshooting.md#symptoms."

@@ -9,7 +9,7 @@ use node_part::config::Document;
 
 /// Documents with complete configurations as examples.
 const GUIDES: [(&str, &str); 18] = [
-    ("docs/bridge.md", include_str!("../../../../docs/bridge.md")),
+    ("docs/kernel-tcp.md", include_str!("../../../../docs/kernel-tcp.md")),
     ("docs/interface.md", include_str!("../../../../docs/interface.md")),
     ("docs/certificates.md", include_str!("../../../../docs/certificates.md")),
     ("docs/shared-configuration.md", include_str!("../../../../docs/shared-configuration.md")),
