@@ -1,4 +1,4 @@
-//! `docs/metrics.md` lists the metrics that the binary exports. `make metrics` writes it anew.
+//! `docs/metrics.md` lists the exported metrics that an alert, the dashboard or a guide names. `make metrics` writes it anew.
 #![cfg(feature = "dpdk")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster_tests::config::{fabric_section, peer_section};
+use cluster_tests::metric_names;
 use nix::sched::{CloneFlags, sched_getcpu, unshare};
 
 use crate::support::{Node, agent, fresh_directory, make_authority, said, wait, write_config};
@@ -95,13 +96,40 @@ fn root_the_page_lists_the_metrics_of_the_binary() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
     let page = fs::read_to_string(&path).unwrap();
     let (introduction, documented) = page.split_once(MARKER).unwrap();
-    let exported = render(&parse(&scrape()));
+    let scraped = scrape();
+    let used = names_in_use(introduction);
+    let mut families = parse(&scraped);
+    families.retain(|name, _| used.contains(*name));
+    let exported = render(&families);
     if std::env::var_os("SMARTSWITCH_WRITE_METRICS").is_some() {
         return fs::write(&path, [introduction, MARKER, &exported].concat()).unwrap();
     }
     let [old, new] = [documented, &exported].map(|text| text.lines().collect::<BTreeSet<_>>());
     let changed: Vec<_> = old.symmetric_difference(&new).collect();
     assert!(documented == exported, "docs/metrics.md is outdated; run `make metrics`: {changed:#?}");
+}
+
+/// Returns the metrics that the alerts, the dashboard, the guides and the page's `introduction` name.
+/// A series of a histogram, such as `_bucket`, also names its family.
+fn names_in_use(introduction: &str) -> BTreeSet<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let mut files = vec![root.join("ops/monitoring/rules.yml"), root.join("ops/monitoring/dashboard.json")];
+    for entry in fs::read_dir(root.join("docs")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "md") && !path.ends_with("metrics.md") {
+            files.push(path);
+        }
+    }
+    let mut texts: Vec<_> = files.iter().map(|file| fs::read_to_string(file).unwrap()).collect();
+    texts.push(introduction.to_owned());
+
+    let mut names = BTreeSet::new();
+    for name in texts.iter().flat_map(|text| metric_names::of(text)) {
+        let family = ["_bucket", "_sum", "_count"].iter().find_map(|suffix| name.strip_suffix(suffix));
+        names.insert(name.to_owned());
+        names.extend(family.map(str::to_owned));
+    }
+    names
 }
 
 /// Returns `/metrics` of two nodes in a network namespace of their own. The second one is beside a bridge, and gives the directory a follower.
@@ -162,14 +190,18 @@ fn parse(text: &str) -> BTreeMap<&str, Family<'_>> {
 }
 
 fn render(families: &BTreeMap<&str, Family<'_>>) -> String {
-    let head =
-        |(heading, _)| format!("\n## {heading}\n\n| metric | type | labels | help |\n|---|---|---|---|\n");
-    let mut tables = SECTIONS.map(head);
+    let mut tables = SECTIONS.map(|_| String::new());
     for (name, Family { kind, labels, help }) in families {
         let word = name.split('_').nth(1).unwrap();
         let section = SECTIONS.iter().position(|(_, words)| words.contains(&word)).unwrap_or(0);
         let labels = labels.iter().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(", ");
-        writeln!(tables[section], "| `{name}` | {kind} | {labels} | {} |", help.replace('|', "\\|")).unwrap();
+        let table = &mut tables[section];
+        if table.is_empty() {
+            let (heading, _) = SECTIONS[section];
+            write!(table, "\n## {heading}\n\n| metric | type | labels | help |\n|---|---|---|---|\n")
+                .unwrap();
+        }
+        writeln!(table, "| `{name}` | {kind} | {labels} | {} |", help.replace('|', "\\|")).unwrap();
     }
     tables.concat()
 }

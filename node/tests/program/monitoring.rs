@@ -7,7 +7,7 @@ use cluster_tests::config::fabric_section;
 
 use crate::support::{Node, fresh_directory, make_authority, write_config};
 
-/// Another test keeps this page equal to what the binary exports.
+/// Another test checks that the binary exports each metric of this page.
 const METRICS_PAGE: &str = include_str!("../../../docs/metrics.md");
 
 /// Returns the names of metrics in a text, without the suffixes of histograms.
