@@ -24,7 +24,7 @@ def main() -> int:
     parser.add_argument("--mib", action="append", type=int, help=f"the size of the file; may be repeated (default: {SIZES_MIB})")
     parser.add_argument("--uplink-mbit", type=int, default=400, help="the rate at which each rack and the origin send (default: 400)")
     options = benchmark.parse_options(parser)
-    sizes_mib = options.mib or SIZES_MIB
+    sizes_mib = sorted(options.mib or SIZES_MIB)
     if min(options.uplink_mbit, *sizes_mib) < 1:
         parser.error("--mib and --uplink-mbit must be at least 1")
     if not (PYTHON_PACKAGES / "hf_transfer").exists() or not CURL.exists():

@@ -65,7 +65,7 @@ def workloads(scale: float) -> dict[str, Workload]:
     ranges = partial(_ranges, least=64 * KIB, most=8 * MIB)
     return {
         "hot": Workload("512 MiB, read again and again", large[: scaled(8)], _epochs, 4, scaled(16), warm_up_batches=6),
-        "large": Workload("large files", large, _epochs, 4, scaled(16), warm_up_batches=3),
+        "large": Workload("large files, mostly from disk", large, _epochs, 4, scaled(16), warm_up_batches=3),
         "ranges": Workload("ranges of 64 KiB to 8 MiB", large, ranges, 16, scaled(600), warm_up_batches=2),
         "zipf": Workload("a Zipf mix", mixed, _zipf, 16, scaled(1500), warm_up_batches=4),
         "small": Workload("files of 18 KB", small, _epochs, 32, scaled(10_000), warm_up_batches=5),

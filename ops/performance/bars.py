@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from .figure import Figure
-from .results import Table
+from .results import Table, is_saved
 
 PAPER_GAIN = 8
 # The forms of the packet path, and what each needs in the configuration.
@@ -33,7 +33,9 @@ class Group:
 
 
 def groups() -> list[Group]:
-    return [memcached_over_tcp(), hadoop(), private_bucket(), kafka(), files(), memcached_over_udp()]
+    """Returns the groups that have bars. Groups and bars with default settings come before those that need more."""
+    every = [memcached_over_tcp(), kafka(), hadoop(), files(), limited_hits(), private_bucket(), memcached_over_udp()]
+    return [group for group in every if group.bars]
 
 
 def summary(label: str, unit: str, workloads: list[Figure], settings: str = "") -> Bar:
@@ -49,9 +51,9 @@ def memcached_over_tcp() -> Group:
 
     dpdk = Table("memswitch-box-cpu", "cold key over TCP").row("the node on one port")
     bars = [
-        summary("cold keys", "workloads", gains("default, cold keys"), "hash"),
-        summary("hot keys", "workloads", gains("default, hot keys"), "hash"),
-        summary("hot keys from the cache", "workloads", gains("cache, hot keys"), "hash, coherence, cache, hot_threshold = 2"),
+        summary("without the cache, cold keys", "workloads", gains("default, cold keys"), "hash"),
+        summary("without the cache, hot keys", "workloads", gains("default, hot keys"), "hash"),
+        summary("with the cache, hot keys", "workloads", gains("cache, hot keys"), "hash, coherence, cache, hot_threshold = 2"),
         summary("four racks cache one pool, with writes", "workloads", four_racks(), "coherence, threads = 1"),
         Bar("cold keys through a port of DPDK", dpdk.figure("gain without pipelining"), FORMS["on one port"]),
     ]
@@ -124,16 +126,58 @@ def files() -> Group:
         return [job.figure(nginx) / job.figure(node) for job in jobs]
 
     bars = [
+        Bar("4 KB from memory, if both revalidate each read", small.row("hit, revalidated", "SmartSwitch").figure(speed), "memory, disk"),
+        *disk_image(),
+        *large_crowd(),
         summary("a download that another rack has", "clients", job_speeds("nginx cold", "node from a peer"), job_settings),
         summary("the fleet's first download", "clients", job_speeds("nginx cold", "node cold"), "the same"),
         summary("a repeated download", "clients", job_speeds("nginx warm", "node warm"), "the same"),
         Bar("three racks pull an image over 1 Gbit/s", image.figure(speed), "memory, disk, kind"),
         Bar("900 KiB from memory", large.row("hit of 900 KiB").figure("GB/s", offset=2), settings),
-        Bar("a large file from disk", large.row("large file from disk").figure("GB/s", offset=2), "the same"),
+        Bar("a large file from disk, with one reader", large.row("large file from disk").figure("GB/s", offset=2), "the same"),
         Bar("4 KB from memory, in a fleet", small.row("hit", fleet).figure(speed), "the same"),
         Bar("a first read of 4 KB from a near origin, in a fleet", small.row("first read", fleet).figure(speed), "the same"),
     ]
     return Group("Files over HTTP: speed, against an nginx cache in each rack", bars)
+
+
+def disk_image() -> list[Bar]:
+    if not is_saved("fabric-disk-image"):
+        return []
+    table = Table("fabric-disk-image")
+    nginx = table.row("nginx with slices", "first").figure("seconds")
+    revalidating = table.row("node without honor_max_age", "first").figure("seconds")
+    return [
+        Bar("qemu-img's first read, against nginx with slices", nginx / revalidating, "disk"),
+        Bar("the same, if the node trusts lifetimes", nginx / table.row("node", "first").figure("seconds"), "disk, honor_max_age"),
+    ]
+
+
+def large_crowd() -> list[Bar]:
+    if not is_saved("fabric-crowd-large"):
+        return []
+    table = Table("fabric-crowd-large")
+    # The last rows have the largest file.
+    size = table.rows[-1].cells[0]
+    nginx, node = (table.row(size, "curl", cache).figure("last rack, seconds") for cache in ["nginx", "node"])
+    return [Bar(f"four racks download {size} at once", nginx / node, "memory, disk, honor_max_age")]
+
+
+def limited_hits() -> Group:
+    title = "Cached files under a memory limit of 1 GiB: speed, against nginx"
+    if not is_saved("fabric-hits"):
+        return Group(title, [])
+    rows = Table("fabric-hits").rows
+    plain = [row for row in rows if row.cells[1] == "plain"]
+    with_tls = [row for row in rows if row.cells[1] == "TLS"]
+    settings = "disk, honor_max_age"
+    bars = [
+        *(Bar(f"{row.cells[0]}, {row.cells[2]} readers", row.figure("speed ratio"), settings) for row in plain),
+        summary("these, as bytes for the same CPU time", "workloads", [row.figure("CPU ratio").inverse() for row in plain], settings),
+        summary("speed with TLS", "workloads", [row.figure("speed ratio") for row in with_tls], f"{settings}, tls"),
+        summary("with TLS, bytes for the same CPU time", "workloads", [row.figure("CPU ratio").inverse() for row in with_tls], "the same"),
+    ]
+    return Group(title, bars)
 
 
 def memcached_over_udp() -> Group:

@@ -1,4 +1,4 @@
-"""Draws ratios as bars that start at 1 on a logarithmic axis. The picture is an SVG that follows the reader's theme."""
+"""Draws ratios as bars that start at 1 on a logarithmic axis. The picture is an SVG without CSS, which some renderers lack."""
 
 from __future__ import annotations
 
@@ -22,30 +22,23 @@ BAR_HEIGHT = 13
 # Half the height of the mark at each end of a range.
 CAP_HEIGHT = 3
 
-# The background is opaque, because the page around the picture can have another theme than the reader's system.
-STYLE = """
-svg { --paper: #ffffff; --ink: #1f2328; --faint: #59636e; --grid: #d1d9e0; --win: #0969da; --loss: #bc4c00; }
-@media (prefers-color-scheme: dark) {
-  svg { --paper: #0d1117; --ink: #f0f6fc; --faint: #9198a1; --grid: #3d444d; --win: #4493f8; --loss: #f0883e; }
-}
-text { font: 13px system-ui, sans-serif; fill: var(--ink); }
-.title { font-weight: 600; }
-.note { font-size: 10px; fill: var(--faint); }
-.background { fill: var(--paper); }
-.grid { stroke: var(--grid); }
-.even { stroke: var(--faint); }
-.range { stroke: var(--ink); }
-.win { fill: var(--win); }
-.loss { fill: var(--loss); }
-.faint { fill: var(--faint); }
-"""
+# The background is opaque, because the page around the picture can have a dark theme.
+BACKGROUND = "#ffffff"
+INK = "#1f2328"
+FAINT = "#59636e"
+GRID = "#d1d9e0"
+WIN = "#0969da"
+LOSS = "#bc4c00"
+FONT = 'font-family="system-ui, Helvetica, Arial, sans-serif" font-size="13"'
+BOLD = ' font-weight="bold"'
+SMALL = ' font-size="10"'
 
 
 def draw(groups: list[Group]) -> str:
     parts = header()
     top = HEADER_HEIGHT
     for group in groups:
-        parts.append(text(MARGIN, top + TITLE_HEIGHT - 10, group.title, "start", "title"))
+        parts.append(text(MARGIN, top + TITLE_HEIGHT - 10, group.title, "start", INK, BOLD))
         top += TITLE_HEIGHT
         parts += grid(top, top + ROW_HEIGHT * len(group.bars))
         for bar in group.bars:
@@ -53,10 +46,9 @@ def draw(groups: list[Group]) -> str:
             top += ROW_HEIGHT
     height = top + MARGIN
     lines = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}" role="img">',
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}" role="img" {FONT}>',
         "<title>What a node gains and loses, as ratios to the usual way without it</title>",
-        f"<style>{STYLE}</style>",
-        f'<rect class="background" width="{WIDTH}" height="{height}" rx="6"/>',
+        f'<rect fill="{BACKGROUND}" width="{WIDTH}" height="{height}" rx="6"/>',
         *parts,
         "</svg>",
     ]
@@ -66,16 +58,16 @@ def draw(groups: list[Group]) -> str:
 def header() -> list[str]:
     baseline = HEADER_HEIGHT - 4
     return [
-        text(position(1) - 12, 22, "← worse", "end", "loss"),
-        text(position(1) + 12, 22, "better with a node →", "start", "win"),
-        text(LABEL_RIGHT, baseline, "small print: the settings beyond the defaults", "end", "note"),
-        *(text(position(tick), baseline, f"{tick}×", "middle", "faint") for tick in TICKS),
-        text(VALUE_RIGHT + 8, baseline, "range", "start", "faint"),
+        text(position(1) - 12, 22, "← worse", "end", LOSS),
+        text(position(1) + 12, 22, "better with a node →", "start", WIN),
+        text(LABEL_RIGHT, baseline, "small print: the settings beyond the defaults", "end", FAINT, SMALL),
+        *(text(position(tick), baseline, f"{tick}×", "middle", FAINT) for tick in TICKS),
+        text(VALUE_RIGHT + 8, baseline, "range", "start", FAINT),
     ]
 
 
 def grid(top: int, bottom: int) -> list[str]:
-    return [f'<path class="{"even" if tick == 1 else "grid"}" d="M{position(tick):.1f} {top}V{bottom}"/>' for tick in TICKS]
+    return [f'<path stroke="{FAINT if tick == 1 else GRID}" d="M{position(tick):.1f} {top}V{bottom}"/>' for tick in TICKS]
 
 
 def row(bar: Bar, top: int) -> list[str]:
@@ -87,25 +79,25 @@ def row(bar: Bar, top: int) -> list[str]:
     left, right = sorted([position(1), position(ratio.median)])
     parts = [
         *label(bar, baseline),
-        f'<rect class="{color(bar)}" x="{left:.1f}" y="{middle - BAR_HEIGHT / 2}" width="{right - left:.1f}" height="{BAR_HEIGHT}"/>',
+        f'<rect fill="{color(bar)}" x="{left:.1f}" y="{middle - BAR_HEIGHT / 2}" width="{right - left:.1f}" height="{BAR_HEIGHT}"/>',
         text(VALUE_RIGHT, baseline, number(ratio.median), "end", color(bar)),
     ]
     if not bar.is_paper:
         parts.append(range_line(ratio, middle))
-        parts.append(text(VALUE_RIGHT + 8, baseline, f"{number(ratio.least)} to {number(ratio.greatest)}", "start", "faint"))
+        parts.append(text(VALUE_RIGHT + 8, baseline, f"{number(ratio.least)} to {number(ratio.greatest)}", "start", FAINT))
     return parts
 
 
 def label(bar: Bar, baseline: int) -> list[str]:
     if not bar.settings:
-        return [text(LABEL_RIGHT, baseline, bar.label, "end", "label")]
-    return [text(LABEL_RIGHT, baseline - 5, bar.label, "end", "label"), text(LABEL_RIGHT, baseline + 6, bar.settings, "end", "note")]
+        return [text(LABEL_RIGHT, baseline, bar.label, "end", INK)]
+    return [text(LABEL_RIGHT, baseline - 5, bar.label, "end", INK), text(LABEL_RIGHT, baseline + 6, bar.settings, "end", FAINT, SMALL)]
 
 
 def color(bar: Bar) -> str:
     if bar.is_paper:
-        return "faint"
-    return "loss" if bar.ratio.median < 1 else "win"
+        return FAINT
+    return LOSS if bar.ratio.median < 1 else WIN
 
 
 def range_line(ratio: Figure, y: int) -> str:
@@ -114,7 +106,7 @@ def range_line(ratio: Figure, y: int) -> str:
     for end in [ratio.least, ratio.greatest]:
         if TICKS[0] <= end <= TICKS[-1]:
             path += f"M{position(end):.1f} {y - CAP_HEIGHT}v{2 * CAP_HEIGHT}"
-    return f'<path class="range" d="{path}"/>'
+    return f'<path stroke="{INK}" d="{path}"/>'
 
 
 def number(ratio: float) -> str:
@@ -129,5 +121,5 @@ def position(ratio: float) -> float:
     return AXIS_LEFT + share * (AXIS_RIGHT - AXIS_LEFT)
 
 
-def text(x: float, y: float, words: str, anchor: str, style: str) -> str:
-    return f'<text class="{style}" x="{x:.1f}" y="{y}" text-anchor="{anchor}">{escape(words, quote=False)}</text>'
+def text(x: float, y: float, words: str, anchor: str, fill: str, font: str = "") -> str:
+    return f'<text x="{x:.1f}" y="{y}" text-anchor="{anchor}" fill="{fill}"{font}>{escape(words, quote=False)}</text>'

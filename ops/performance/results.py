@@ -14,6 +14,10 @@ MIN_ROUNDS = 3
 FIGURE = re.compile(r"([\d.]+) \((\d+(?:\.\d+)?)\.\.([\d.]+)\)")
 
 
+def is_saved(name: str) -> bool:
+    return (FOLDER / f"{name}.md").exists()
+
+
 class Row:
     """A row of a table in a result file."""
 
