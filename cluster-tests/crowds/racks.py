@@ -3,6 +3,7 @@
 import contextlib
 import json
 import shlex
+import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -48,7 +49,7 @@ class Rack(BaseNode):
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        """Runs the node and nginx."""
+        """Runs the node and nginx, and deletes their caches afterwards."""
         directives = f"""
             access_log off;
             proxy_cache_path {self.disk}/nginx keys_zone=cache:1m use_temp_path=off;
@@ -61,6 +62,7 @@ class Rack(BaseNode):
                 yield
             finally:
                 self.stop(signal.SIGKILL)
+                shutil.rmtree(self.disk)
 
     def knows_all_nodes(self) -> bool:
         expect(self.process and self.process.poll() is None, f"{self} has ended: {self.log.read_text()[-1000:]}")
