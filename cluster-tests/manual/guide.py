@@ -19,3 +19,11 @@ def blocks(page: str, language: str) -> dict[str, list[str]]:
     sections = re.split(r"^## ", (ROOT / "docs" / page).read_text(), flags=re.MULTILINE)
     block = re.compile(rf"^```{language}\n(.*?)^```", re.MULTILINE | re.DOTALL)
     return {section.splitlines()[0]: found for section in sections if (found := block.findall(section))}
+
+
+def block_with(page: str, text: str) -> str:
+    """Returns the first block of a page of docs/ that contains `text`."""
+    every = re.findall(r"^```\w*\n(.*?)^```", (ROOT / "docs" / page).read_text(), flags=re.MULTILINE | re.DOTALL)
+    found = [block for block in every if text in block]
+    expectations.expect(found, f"docs/{page} has no block with {text}")
+    return found[0]

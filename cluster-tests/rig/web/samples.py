@@ -10,6 +10,10 @@ import re
 
 # The length of a payload. It spans several chunks, and all headers and indexes of a pull take less than 1 % of it.
 PAYLOAD_BYTES = 3_000_000
+# The bytes that an origin may send for a sample that is not cached.
+ONE_COPY = range(PAYLOAD_BYTES, PAYLOAD_BYTES * 105 // 100)
+# The bytes that an origin may send for a cached sample.
+NO_COPY = range(PAYLOAD_BYTES // 100)
 
 
 def sample_for(title: str) -> str:

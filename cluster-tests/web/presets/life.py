@@ -14,14 +14,10 @@ from ...rig.web.clients import Machine
 from ...rig.web.hosts.files import FILLER_MIB
 from ...rig.web.internet import Internet
 from ...rig.web.nodes import CAPACITY_MIB, MEMORY_MIB, Mirror, Node, peers_like
-from ...rig.web.samples import PAYLOAD_BYTES, sample_for
+from ...rig.web.samples import NO_COPY, ONE_COPY, sample_for
 from .report import Report
 from .rows import ROWS, Row
 
-# The bytes that an origin may send for a sample that is not cached.
-ONE_COPY = range(PAYLOAD_BYTES, PAYLOAD_BYTES * 105 // 100)
-# The bytes that an origin may send for a cached sample.
-NO_COPY = range(PAYLOAD_BYTES // 100)
 # Filler that turns the memory cache over. A chunk becomes hot with its third read, unless the second one has just brought it into memory.
 MEMORY_TURN_MIB = MEMORY_MIB + 32
 # Filler between two looks at the disk.

@@ -10,3 +10,8 @@ use crate::client::run_python;
 fn root_presets_serve_their_clients_in_each_stage() {
     run_python("cluster-tests.web.presets", sized(&[], &["*", "--turns", "5"]));
 }
+
+#[test]
+fn long_docker_and_podman_pull_as_the_guide_says() {
+    run_python("cluster-tests.manual.engines", &[]);
+}

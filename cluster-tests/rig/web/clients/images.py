@@ -6,17 +6,23 @@ import re
 
 from ...expectations import expect
 from ...sandbox import Shell
-from ..hosts.registries import has_operator_token
-from ..samples import payload, sha256
+from ..hosts.registries import has_operator_token, layer
+from ..samples import sha256
 from . import Machine
 
 UNUSED_PLUGINS = ["grpc.v1.cri", "internal.v1.opt", "snapshotter.v1.aufs", "snapshotter.v1.overlayfs"]
 
 
+def expect_layer(machine: Machine, folder: str) -> None:
+    """Expects the sample's layer under its digest, in the folder that the glob `folder` finds."""
+    data = layer(machine.sample)
+    machine.expect_file(f"{folder}/{sha256(data)}", data)
+
+
 def skopeo(machine: Machine) -> None:
     machine.write(".config/containers/policy.json", '{"default": [{"type": "insecureAcceptAnything"}]}')
     machine.run(machine.settings.of("skopeo").replace("IMAGE", f"team/{machine.sample}:1"))
-    machine.expect_payload(f"image/{sha256(payload(machine.sample))}")
+    expect_layer(machine, "image")
 
 
 def containerd_daemon(machine: Shell) -> contextlib.AbstractContextManager[None]:
@@ -32,7 +38,7 @@ def containerd(machine: Machine, further_setting: str = "") -> None:
     machine.write(f"certs.d/{registry}/hosts.toml", f"{machine.settings.of('containerd')}\n{further_setting}")
     with containerd_daemon(machine):
         machine.run(f"ctr --address ~/socket content fetch --hosts-dir certs.d {registry}/team/{machine.sample}:1 >/dev/null")
-    machine.expect_payload(f"root/*/blobs/sha256/{sha256(payload(machine.sample))}")
+    expect_layer(machine, "root/*/blobs/sha256")
 
 
 def containerd_with_baggage(machine: Machine) -> None:
@@ -49,8 +55,8 @@ def like_docker(machine: Machine) -> None:
     if realm := re.search('realm="([^"]+)"', greeting):
         token = json.loads(machine.run(f"{curl} -f '{realm[1]}?scope=repository:{repository}:pull'"))["token"]
         curl += f" -H 'Authorization: Bearer {token}'"
-    machine.run(f"{curl} -f -o layer {node}/v2/{repository}/blobs/sha256:{sha256(payload(machine.sample))}")
-    machine.expect_payload("layer")
+    machine.run(f"{curl} -f -o layer {node}/v2/{repository}/blobs/sha256:{sha256(layer(machine.sample))}")
+    machine.expect_file("layer", layer(machine.sample))
 
 
 def gets_no_operator_token(machine: Machine) -> None:

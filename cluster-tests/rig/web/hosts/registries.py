@@ -2,9 +2,11 @@
 
 import base64
 import functools
+import io
 import platform
 import re
 import secrets
+import tarfile
 from dataclasses import dataclass
 
 from ..messages import Host, Request, Response, static, to_json
@@ -14,6 +16,16 @@ OCI = "application/vnd.oci.image"
 LOGIN = "operator:made-up-password"
 # `_grants[authorization]` has the sample that a token is for, and whether the operator has asked for it.
 _grants: dict[str, tuple[str, bool]] = {}
+
+
+def layer(sample: str) -> bytes:
+    """Returns the layer for this machine's platform: an archive with the sample's payload as the file `payload`."""
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w") as files:
+        entry = tarfile.TarInfo("payload")
+        entry.size = len(payload(sample))
+        files.addfile(entry, io.BytesIO(payload(sample)))
+    return archive.getvalue()
 
 
 @functools.cache
@@ -26,12 +38,12 @@ def image(sample: str) -> dict[str, tuple[str, bytes]]:
         return {"mediaType": kind, "digest": f"sha256:{sha256(body)}", "size": len(body)}
 
     def manifest(system: str, cpu: str, data: bytes) -> dict[str, object]:
-        layer, kind, machine = add(f"{OCI}.layer.v1.tar", data), f"{OCI}.manifest.v1+json", {"os": system, "architecture": cpu}
-        config = add(f"{OCI}.config.v1+json", to_json({**machine, "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}}))
-        return add(kind, to_json({"schemaVersion": 2, "mediaType": kind, "config": config, "layers": [layer]})) | {"platform": machine}
+        blob, kind, machine = add(f"{OCI}.layer.v1.tar", data), f"{OCI}.manifest.v1+json", {"os": system, "architecture": cpu}
+        config = add(f"{OCI}.config.v1+json", to_json({**machine, "rootfs": {"type": "layers", "diff_ids": [blob["digest"]]}}))
+        return add(kind, to_json({"schemaVersion": 2, "mediaType": kind, "config": config, "layers": [blob]})) | {"platform": machine}
 
     manifests = [
-        manifest("linux", {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()], payload(sample)),
+        manifest("linux", {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()], layer(sample)),
         manifest("linux", "s390x", payload(sample)[::10]),
         manifest("unknown", "unknown", sample.encode()),
     ]
