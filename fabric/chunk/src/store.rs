@@ -53,6 +53,14 @@ pub trait Store: Send + Sync {
     fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool>;
     /// Returns the first chunks on disk below `prefix`, or those in memory if there is no disk. `None` if the disk does not answer.
     fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>>;
+    /// Like [`Self::list`], but if the chunks are few, the disk may read the short ones in the same job. That speeds up their next [`Self::get`].
+    fn list_and_preload<'a>(
+        &'a self,
+        prefix: NameRef<'a>,
+        limit: usize,
+    ) -> BoxFuture<'a, Option<Vec<Stored>>> {
+        self.list(prefix, limit)
+    }
     /// Like [`Self::list`], for the names on disk that come after `after`.
     fn list_after<'a>(
         &'a self,

@@ -14,10 +14,12 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::status::{Counting, DiskStatus};
 use crate::{DiskSettings, OpenError, Stored};
 
+mod aio;
 mod attach;
 mod batch;
 mod buffer;
 mod care;
+mod dispatcher;
 mod eviction;
 mod file;
 mod health;
@@ -25,6 +27,8 @@ mod index;
 mod integrity;
 mod leaving;
 mod pins;
+mod plan;
+mod preload;
 mod queue;
 mod read;
 mod regions;
@@ -34,19 +38,26 @@ mod shares;
 mod threads;
 mod write;
 
+pub(crate) use dispatcher::Job;
 pub(crate) use file::Device;
+#[cfg(test)]
+pub(crate) use file::ReadQueue;
 pub(crate) use integrity::Integrity;
 pub use leaving::Leaving;
 pub use pins::{Pin, PinError};
+#[cfg(test)]
+pub(crate) use plan::BlockRead;
+pub(crate) use plan::{Plan, Planned};
+pub(crate) use preload::Listing;
 pub(crate) use queue::{Change, Why};
 pub use shares::Shares;
-pub(crate) use threads::{Job, Running};
+pub(crate) use threads::Running;
 
 /// The folder of the index in the folder of the store.
 const INDEX: &str = "smartswitch-index";
 /// All that the store has in its folder.
 pub(crate) const FILES: [&str; 2] = [file::NAME, INDEX];
-/// The memory of the threads' stacks, roughly. The callers count the chunks that are being read.
+/// The memory of the buffers for short reads and of the [preloaded](crate::preloaded) chunks, roughly. The callers count long reads.
 const READ_MEMORY: u64 = 6 << 20;
 
 /// Returns the most memory that a disk of this capacity takes.
@@ -71,6 +82,8 @@ pub(crate) struct Tuning {
     pub(crate) region: u64,
     /// The disk is bypassed if it completes no read for so long.
     pub(crate) read_limit: Duration,
+    /// Maximum time for which a thread collects a batch of reads. Jobs get a further thread if they still wait after that time.
+    pub(crate) batch_limit: Duration,
     /// The disk is bypassed if writing takes longer.
     pub(crate) write_limit: Duration,
     /// The disk is bypassed if syncing a region takes longer. It waits for what other programs write.
@@ -96,6 +109,7 @@ impl Default for Tuning {
         Self {
             region: 64 << 20,
             read_limit: Duration::from_secs(1),
+            batch_limit: Duration::from_millis(2),
             write_limit: Duration::from_secs(10),
             sync_limit: Duration::from_secs(30),
             leaving_limit: Duration::from_secs(5),
@@ -263,7 +277,7 @@ impl Disk {
         after: Option<&Name>,
         limit: usize,
     ) -> io::Result<Vec<Stored>> {
-        self.index.list(prefix, after, limit)
+        Ok(self.index.list(prefix, after, limit)?.into_iter().map(|(stored, _)| stored).collect())
     }
 
     pub(crate) fn first_from(&self, prefix: NameRef<'_>, start: &[u8]) -> io::Result<Option<Name>> {

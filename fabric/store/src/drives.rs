@@ -14,13 +14,14 @@ use futures_util::future::{join_all, select_all};
 use naming::component::ComponentType;
 use naming::{Name, NameRef};
 
-use crate::disk::{Change, Disk, Job, Running, Why};
+use crate::disk::{Change, Disk, Job, Listing, Plan, Planned, Running, Why};
+use crate::memory::Memory;
 use crate::{Chunk, Leaving, Pin, PinError, Stored};
 
 /// The pause before a disk that is bypassed is tried again.
 pub(crate) const RETRY: Duration = Duration::from_millis(200);
 /// Rows of the index that one job reads. A job that takes too long makes the store bypass its disk.
-const PAGE: usize = 4096;
+pub(crate) const PAGE: usize = 4096;
 
 pub(crate) struct Drives(pub(crate) Vec<Running>);
 
@@ -94,7 +95,7 @@ impl Drives {
         &self,
         kind: Job,
         name: NameRef<'_>,
-        job: impl FnOnce(&Disk, NameRef<'_>) -> io::Result<Option<T>> + Clone + Send + 'static,
+        job: impl FnOnce(&Disk, Name) -> Planned<'_, Option<T>> + Clone + Send + 'static,
     ) -> Option<Option<T>> {
         let drives = self.in_order(name);
         let mut is_answered = drives.is_empty();
@@ -102,7 +103,7 @@ impl Drives {
             let (job, owned) = (job.clone(), name.to_name());
             let answer = match drive.disk.queue.get(name) {
                 Some(Change::Remove) => Some(None),
-                _ => drive.call(kind, move |disk| job(disk, owned.as_name())).await,
+                _ => drive.read(kind, move |disk| job(disk, owned)).await,
             };
             match answer {
                 Some(Some(_)) => return answer,
@@ -110,6 +111,18 @@ impl Drives {
             }
         }
         is_answered.then_some(None)
+    }
+
+    /// Whether `query` is true for a chunk on any drive. `None` if no drive answers.
+    pub(crate) async fn any(
+        &self,
+        name: NameRef<'_>,
+        query: fn(&Disk, NameRef<'_>) -> io::Result<bool>,
+    ) -> Option<bool> {
+        let found = self.find(Job::Lookup, name, move |disk, name| {
+            Ok(Plan::ready(query(disk, name.as_name()).map(|is_true| is_true.then_some(()))))
+        });
+        Some(found.await?.is_some())
     }
 
     /// Returns those of the `wanted` positions in `names` whose chunks no drive certainly has. Each drive gets at most one job.
@@ -145,11 +158,31 @@ impl Drives {
         limit: usize,
     ) -> Option<Vec<Stored>> {
         let lists = self.allocated().map(|drive| drive.list_after(prefix, after, limit));
-        let mut all = concat(join_all(lists).await)?;
-        all.sort_by(|one, other| one.name.as_bytes().cmp(other.name.as_bytes()));
-        all.dedup_by(|one, other| one.name == other.name);
-        all.truncate(limit);
-        Some(all)
+        Some(first_by_name(concat(join_all(lists).await)?, limit))
+    }
+
+    /// Like [`list`](Self::list), but each drive [reads](Disk::plan_listing) the short chunks that `memory` lacks in the same job.
+    pub(crate) async fn list_and_read(
+        &self,
+        prefix: NameRef<'_>,
+        limit: usize,
+        memory: &Arc<Memory>,
+    ) -> Option<Listing> {
+        let calls = self.allocated().map(|drive| {
+            let prefix = prefix.to_name();
+            let memory = Arc::clone(memory);
+            drive.read(Job::Listing, move |disk| disk.plan_listing(prefix.as_name(), limit, &memory))
+        });
+        let answers = join_all(calls).await.into_iter().flatten();
+        let all = answers.reduce(|mut all, more| {
+            all.stored.extend(more.stored);
+            all.chunks.extend(more.chunks);
+            all
+        });
+        match all {
+            Some(all) => Some(Listing { stored: first_by_name(all.stored, limit), ..all }),
+            None => self.allocated().next().is_none().then(Listing::default),
+        }
     }
 
     pub(crate) async fn published_below(&self, prefix: NameRef<'_>) -> Option<BTreeSet<Name>> {
@@ -208,7 +241,7 @@ impl Drives {
         for (drive, stored) in drives.into_iter().zip(stored) {
             let share = u128::from(missing) * u128::from(drive.disk.pin_limit()) / u128::from(limit.max(1));
             let (prefix, bytes) = (prefix.clone(), stored + share as u64);
-            match drive.call(Job::Lookup, move |disk| disk.pin(&prefix, bytes)).await {
+            match drive.call(Job::Bulk, move |disk| disk.pin(&prefix, bytes)).await {
                 Some(Err(PinError::TooLarge { .. })) => return Err(PinError::TooLarge { limit }),
                 pinned => holders.push(pinned.ok_or(PinError::Unavailable)??),
             }
@@ -223,7 +256,10 @@ impl Drives {
             for drive in self.healthy().filter(|drive| !lost.is_empty() && !std::ptr::eq(&*drive.disk, disk))
             {
                 let lost = Arc::clone(&lost);
-                drive.submit(Job::Bulk, move |disk| _ = disk.unpin(lost.iter().map(Name::as_name)));
+                drive.submit(Job::Bulk, move |disk| {
+                    _ = disk.unpin(lost.iter().map(Name::as_name));
+                    Plan::ready(())
+                });
             }
         }
     }
@@ -231,7 +267,7 @@ impl Drives {
     pub(crate) async fn keep_pin(&self, pin: Pin, seconds: u64) -> Result<(), PinError> {
         let calls = self.healthy().map(|drive| {
             let prefix = pin.prefix.clone();
-            drive.call(Job::Lookup, move |disk| disk.keep_pin(&prefix, seconds))
+            drive.call(Job::Bulk, move |disk| disk.keep_pin(&prefix, seconds))
         });
         let is_kept = join_all(calls).await == vec![Some(true); pin.holders.len()];
         if is_kept { Ok(()) } else { Err(PinError::Unavailable) }
@@ -296,6 +332,14 @@ impl Running {
         }
         Some(published)
     }
+}
+
+/// Sorts the listings of several drives, and returns the first `limit` distinct chunks.
+fn first_by_name(mut all: Vec<Stored>, limit: usize) -> Vec<Stored> {
+    all.sort_by(|one, other| one.name.as_bytes().cmp(other.name.as_bytes()));
+    all.dedup_by(|one, other| one.name == other.name);
+    all.truncate(limit);
+    all
 }
 
 /// Joins the answers of the drives. `None` if there are drives, and none has answered.

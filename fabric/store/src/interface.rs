@@ -59,6 +59,14 @@ impl fabric_chunk::Store for Store {
         Box::pin(self.list_lowest_tier(prefix, limit))
     }
 
+    fn list_and_preload<'a>(
+        &'a self,
+        prefix: NameRef<'a>,
+        limit: usize,
+    ) -> BoxFuture<'a, Option<Vec<Stored>>> {
+        Box::pin(self.list_and_preload(prefix, limit))
+    }
+
     fn list_after<'a>(
         &'a self,
         prefix: NameRef<'a>,

@@ -14,6 +14,7 @@
 //! | [`space`] | how much of a filesystem a cache may take, and its allocation |
 //! | `policy` | which chunks stay, in memory and on disk |
 //! | `memory` | the chunks in memory |
+//! | `preloaded` | short chunks that were read together with their listing |
 //! | `store::prefixes`, `ordered` | finds and removes the chunks below a prefix |
 //! | `hashing` | computes digests beside transfers |
 //! | `drives` | several drives as one disk |
@@ -23,7 +24,8 @@
 //! | `disk::index`, `disk::row` | which chunk is where, in RocksDB |
 //! | `disk::regions` | which regions are free, written and read |
 //! | `disk::queue`, `disk::write` | from [`Store::put`] to the disk |
-//! | `disk::read`, `disk::buffer`, `disk::checksums` | from the disk to [`Store::get`] |
+//! | `disk::read`, `disk::preload`, `disk::integrity` | plans the reads for [`Store::get`] and [`Store::list_and_preload`], and checks their bytes |
+//! | `disk::dispatcher`, `disk::plan`, `disk::aio`, `disk::buffer` | runs the jobs of a drive, and submits their reads in batches |
 //! | `disk::eviction`, `disk::leaving` | makes space, and tells which names go |
 //! | `disk::shares` | limits origins to shares of the disk |
 //! | `disk::pins` | chunks that eviction must keep until a time |
@@ -37,6 +39,7 @@ mod late;
 mod memory;
 mod ordered;
 mod policy;
+mod preloaded;
 mod settings;
 pub mod space;
 mod status;

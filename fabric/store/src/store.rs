@@ -17,6 +17,7 @@ use crate::drives::{Drives, RETRY};
 use crate::late::{Late, Names};
 use crate::memory::Memory;
 use crate::policy::{History, Key, PASSING_PERCENT, Use};
+use crate::preloaded::Preloaded;
 use crate::status::Counting;
 use crate::{
     Chunk, DiskStatus, Excerpt, Keep, Leaving, MAX_CHUNK, MemoryStatus, OpenError, Pin, PinError, Settings,
@@ -46,7 +47,8 @@ pub struct Prefetching {
 
 struct Inner {
     settings: Settings,
-    memory: Memory,
+    memory: Arc<Memory>,
+    preloaded: Preloaded,
     history: Arc<History>,
     /// Each prefetch holds a clone.
     prefetches: Arc<()>,
@@ -83,13 +85,14 @@ impl Store {
         }
         let drives = Drives(try_join_all(opening).await?);
         let is_new = drives.disks().all(Disk::is_new);
-        let memory = Memory::new(settings.memory);
+        let memory = Arc::new(Memory::new(settings.memory));
         let prefetches = Arc::default();
         let late = Late::default();
         let removals = AtomicU64::new(0);
         let store = Arc::new(Inner {
             settings,
             memory,
+            preloaded: Preloaded::new(),
             history,
             prefetches,
             late,
@@ -150,14 +153,17 @@ impl Store {
             return Some((chunk, Tier::Memory));
         }
         let removals = self.0.removals.load(Ordering::SeqCst);
-        let found = self.0.drives.find(Job::Read, name, Disk::read).await.flatten();
-        let Inner { memory, counting, .. } = &*self.0;
+        let Inner { memory, preloaded, drives, counting, .. } = &*self.0;
+        let key = Key::of(name);
+        let found = match preloaded.take(key, name) {
+            Some(chunk) => Some(chunk),
+            None => drives.find(Job::Read, name, Disk::plan_chunk).await.flatten(),
+        };
         let Some(chunk) = found else {
             counting.misses.add(1);
             return None;
         };
         counting.disk_hits.add(1);
-        let key = Key::of(name);
         memory.put(key, name, chunk.clone(), self.0.note_read(key, Tier::Disk));
         if self.0.removals.load(Ordering::SeqCst) != removals {
             // It may have been this chunk.
@@ -168,8 +174,9 @@ impl Store {
 
     /// Reads and checks a range of a chunk on disk, without the rest. `None`: only [`get`](Self::get) may find these bytes.
     pub async fn excerpt(&self, name: NameRef<'_>, range: Range<usize>) -> Option<Excerpt> {
-        let excerpt =
-            self.0.drives.find(Job::Read, name, move |disk, name| disk.read_excerpt(name, &range)).await??;
+        let found =
+            self.0.drives.find(Job::Read, name, move |disk, name| disk.plan_excerpt(name.as_name(), range));
+        let excerpt = found.await??;
         self.0.counting.disk_hits.add(1);
         // Unlike a whole chunk from disk, it is not read from memory afterwards.
         self.0.note_read(Key::of(name), Tier::Memory);
@@ -210,8 +217,7 @@ impl Store {
         if self.is_in_memory(name) {
             return Some(true);
         }
-        let found = self.0.drives.find(Job::Lookup, name, |disk, name| Ok(disk.has(name)?.then_some(())));
-        Some(found.await?.is_some())
+        self.0.drives.any(name, Disk::has).await
     }
 
     /// Waits until the disk has accepted its backlog of writes. Does not wait for a disk that is bypassed.
@@ -288,6 +294,7 @@ impl Store {
                 }
             }
         }
+        self.0.preloaded.invalidate(key);
     }
 
     /// Returns a number that grows as the disk turns over. Whoever uses a decoded copy of a chunk [restores](Self::restore) the chunk
@@ -340,9 +347,7 @@ impl Store {
 
     /// Whether a chunk is on disk, and is not being evicted. If it is not, it is written at once if the store still has it: ask again later.
     pub async fn persist(&self, name: &Name) -> bool {
-        let kept =
-            self.0.drives.find(Job::Lookup, name.as_name(), |disk, name| Ok(disk.keeps(name)?.then_some(())));
-        if kept.await.flatten().is_some() {
+        if self.0.drives.any(name.as_name(), Disk::keeps).await == Some(true) {
             return true;
         }
         if let Some((chunk, _)) = self.get(name.as_name()).await {
@@ -392,6 +397,7 @@ impl Store {
             is_queued &= disk.queue.remove(name.to_name());
         }
         drop(late);
+        self.0.preloaded.invalidate(key);
         self.0.removals.fetch_add(1, Ordering::SeqCst);
         self.0.memory.remove(key);
         is_queued

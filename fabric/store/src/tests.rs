@@ -1,10 +1,13 @@
 //! A store on small regions, over disks that can hang, fail and lie.
 
+mod batches;
 mod cost;
 mod damage;
+mod device;
 mod drives;
 mod integrity;
 mod loading;
+mod preloads;
 mod pressure;
 mod purges;
 mod small;
@@ -18,14 +21,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use naming::Name;
-use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 
-use crate::disk::{Device, Tuning, Wrap};
+use self::device::{Fault, Faults, Faulty};
+use crate::disk::{Tuning, Wrap};
 use crate::{Chunk, DiskSettings, Keep, OpenError, PinError, Settings, Status, Store, Tier};
 
 /// The smallest capacity with the regions of [`tuning`].
@@ -37,89 +40,11 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// Longer than any test.
 const NEVER: Duration = Duration::from_hours(1);
 
-/// What the disk does with reads and writes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Fault {
-    #[default]
-    None,
-    Hangs,
-    ReadsHang,
-    /// Each operation takes 5 ms.
-    IsSlow,
-    /// Each read takes 50 ms.
-    ReadsAreSlow,
-    Fails,
-    FlipsBits,
-}
-
-#[derive(Default)]
-struct Faults {
-    now: Mutex<Fault>,
-    changed: Condvar,
-    /// Operations that hang.
-    hanging: AtomicUsize,
-    read_bytes: AtomicUsize,
-    writes: AtomicUsize,
-}
-
-impl Faults {
-    fn set(&self, fault: Fault) {
-        *self.now.lock() = fault;
-        self.changed.notify_all();
-    }
-
-    fn pass(&self, is_read: bool) -> io::Result<Fault> {
-        let mut fault = self.now.lock();
-        self.hanging.fetch_add(1, Ordering::SeqCst);
-        let hangs = |now: &mut Fault| *now == Fault::Hangs || (is_read && *now == Fault::ReadsHang);
-        self.changed.wait_while(&mut fault, hangs);
-        let now = *fault;
-        drop(fault);
-        self.hanging.fetch_sub(1, Ordering::SeqCst);
-        match now {
-            Fault::Fails => Err(io::Error::other("the disk is broken")),
-            Fault::IsSlow => {
-                std::thread::sleep(Duration::from_millis(5));
-                Ok(now)
-            }
-            Fault::ReadsAreSlow if is_read => {
-                std::thread::sleep(Duration::from_millis(50));
-                Ok(now)
-            }
-            other => Ok(other),
-        }
-    }
-}
-
-struct Faulty(Box<dyn Device>, Arc<Faults>);
-
-impl Device for Faulty {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let fault = self.1.pass(true)?;
-        self.0.read_at(buffer, offset)?;
-        self.1.read_bytes.fetch_add(buffer.len(), Ordering::SeqCst);
-        if fault == Fault::FlipsBits {
-            buffer[buffer.len() / 2] ^= 1;
-        }
-        Ok(())
-    }
-
-    fn write_at(&self, slices: &mut [io::IoSlice<'_>], offset: u64) -> io::Result<()> {
-        self.1.pass(false)?;
-        self.1.writes.fetch_add(1, Ordering::SeqCst);
-        self.0.write_at(slices, offset)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        self.1.pass(false)?;
-        self.0.sync()
-    }
-}
-
 fn tuning() -> Tuning {
     Tuning {
         region: REGION,
         read_limit: DEADLINE,
+        batch_limit: Tuning::default().batch_limit,
         write_limit: DEADLINE,
         sync_limit: DEADLINE,
         leaving_limit: DEADLINE,

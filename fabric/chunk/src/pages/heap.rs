@@ -1,4 +1,4 @@
-//! Whole pages from the allocator. This module, `arena` and `loan` have the only `unsafe` blocks outside the DPDK crates.
+//! Whole pages from the allocator. This module, `arena` and `loan` have the only `unsafe` blocks of the crate.
 //!
 //! # Safety
 //!

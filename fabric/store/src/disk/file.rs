@@ -10,12 +10,17 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::{Arc, Once};
 
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::sys::eventfd::EventFd;
+use nix::sys::statfs::{self, FsType, fstatfs};
 use nix::sys::uio::pwritev;
 
+use super::aio::Aio;
 use super::buffer::{BLOCK, Buffer};
+use super::plan::BlockRead;
 use crate::{DiskSettings, OpenError, space};
 
 /// The first byte of the first region.
@@ -28,20 +33,59 @@ pub(super) const MIN_REGIONS: u64 = 8;
 
 pub(super) const NAME: &str = "smartswitch-chunks";
 const MAGIC: [u8; 16] = *b"smartswitch-sto1";
+/// The filesystems whose direct reads are asynchronous. On others, such as tmpfs and ZFS, `io_submit` does one read after the other.
+const ASYNC_FILESYSTEMS: [FsType; 5] = [
+    statfs::EXT4_SUPER_MAGIC,
+    statfs::XFS_SUPER_MAGIC,
+    statfs::BTRFS_SUPER_MAGIC,
+    statfs::F2FS_SUPER_MAGIC,
+    statfs::OVERLAYFS_SUPER_MAGIC,
+];
 
 /// A disk, as far as the store needs one. Offsets, lengths and memory are whole blocks.
 pub(crate) trait Device: Send + Sync {
     /// Fills the buffer from the offset on.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
+    /// Returns a queue for the asynchronous reads of one thread. Each completion signals `eventfd`. `None` if reads can only block.
+    fn read_queue<'a>(&'a self, eventfd: &'a Arc<EventFd>) -> Option<Box<dyn ReadQueue + 'a>>;
     /// Writes all slices, one behind the other.
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()>;
     /// Returns when all written bytes would survive a power failure.
     fn sync(&self) -> io::Result<()>;
 }
 
+/// Reads that go on while their thread does other work.
+pub(crate) trait ReadQueue {
+    /// Starts a batch of reads. Those that the system refuses stay in `reads`.
+    fn submit(&mut self, reads: &mut Vec<BlockRead>);
+    /// Appends the reads that have completed. Does not wait.
+    fn collect(&mut self, completed: &mut Vec<BlockRead>);
+}
+
 impl Device for File {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.read_exact_at(buffer, offset)
+    }
+
+    fn read_queue<'a>(&'a self, eventfd: &'a Arc<EventFd>) -> Option<Box<dyn ReadQueue + 'a>> {
+        static WARNING: Once = Once::new();
+        let flags = OFlag::from_bits_retain(fcntl(self, FcntlArg::F_GETFL).ok()?);
+        let filesystem = fstatfs(self).ok()?.filesystem_type();
+        if !flags.contains(OFlag::O_DIRECT) || !ASYNC_FILESYSTEMS.contains(&filesystem) {
+            return None;
+        }
+        match Aio::new(self, eventfd) {
+            Ok(aio) => Some(Box::new(aio)),
+            Err(problem) => {
+                WARNING.call_once(|| {
+                    tracing::warn!(
+                        "the store cannot use asynchronous I/O: {problem}; it reads with `pread`, which takes more CPU time; \
+                         allow the system calls of `@aio`, or raise `fs.aio-max-nr`"
+                    );
+                });
+                None
+            }
+        }
     }
 
     fn write_at(&self, mut slices: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {

@@ -404,13 +404,13 @@ impl Index {
         Ok(next)
     }
 
-    /// Returns the first chunks whose names begin with `prefix`, and come `after` a name.
+    /// Returns the first chunks whose names begin with `prefix`, and come `after` a name. Each comes with its row.
     pub(super) fn list(
         &self,
         prefix: NameRef<'_>,
         after: Option<&Name>,
         limit: usize,
-    ) -> io::Result<Vec<Stored>> {
+    ) -> io::Result<Vec<(Stored, Row)>> {
         let db = self.db()?;
         let from = after.map_or_else(|| named(prefix), |after| [named(after.as_name()), vec![0]].concat());
         let mut stored = Vec::new();
@@ -421,7 +421,7 @@ impl Index {
         for item in rows(&db, options).take(limit) {
             let (key, value) = item?;
             if let Some((name, row)) = NameRef::from_bytes(&key[1..]).ok().zip(Row::from_bytes(&value)) {
-                stored.push(row.describe(name));
+                stored.push((row.describe(name), row));
             }
         }
         Ok(stored)

@@ -59,8 +59,13 @@ impl Integrity {
     pub(super) fn verify(self, bytes: &[u8]) -> bool {
         match self {
             Self::Digest(digest) | Self::Checksum { digest: Some(digest), .. } => digest.matches(bytes),
-            Self::Checksum { checksum, digest: None } => checksum == PageChecksums::of(bytes).total(),
+            Self::Checksum { digest: None, .. } => self.matches_checksum(bytes),
         }
+    }
+
+    /// Whether the bytes of a whole chunk match the checksum in its row. That is cheaper than a digest, and needs no other row.
+    pub(super) fn matches_checksum(self, bytes: &[u8]) -> bool {
+        matches!(self, Self::Checksum { checksum, .. } if checksum == PageChecksums::of(bytes).total())
     }
 
     /// Verifies the pages of a chunk from `offset` on, with the `stored` checksums of its place.

@@ -1,62 +1,102 @@
-//! Reads chunks from disk, and checks them.
+//! Plans the reads of chunks, and checks their bytes.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 
 use bytes::Bytes;
 use fabric_chunk::PageChecksums;
-use fabric_chunk::pages::Pages;
 use naming::{Name, NameRef};
 
-use super::buffer::{BLOCK, with_buffer};
+use super::buffer::{BLOCK, ReadBuffer};
 use super::integrity::whole_pages;
+use super::plan::{BlockRead, Plan, Planned};
+use super::regions::Reader;
 use super::row::Row;
-use super::{Change, Disk, file};
+use super::{Change, Disk, Integrity, file};
 use crate::{Chunk, Excerpt, MAX_CHUNK};
 
+/// The way to verify a whole chunk. If a cheaper check fails, the row's strongest hash decides.
+pub(super) enum Check {
+    Strongest,
+    /// The checksum in a row of version 2.
+    Checksum,
+    /// The page checksums of a row of version 1.
+    Pages(PageChecksums),
+}
+
+impl Check {
+    pub(super) fn accepts(&self, row: &Row, bytes: &[u8]) -> bool {
+        let is_intact = match self {
+            Self::Strongest => false,
+            Self::Checksum => row.integrity.matches_checksum(bytes),
+            Self::Pages(checksums) => row.integrity.verify_pages(checksums, 0, bytes),
+        };
+        is_intact || row.integrity.verify(bytes)
+    }
+}
+
 impl Disk {
-    /// Reads a chunk. Returns `None` if the disk does not have it, or if it was damaged.
-    pub(crate) fn read(&self, name: NameRef<'_>) -> io::Result<Option<Chunk>> {
-        let Some(row) = self.index.get(name)? else { return Ok(None) };
-        let Some(_reader) = self.regions.read(row.region) else { return Ok(None) };
-        let chunk = self.read_checked(name, &row, self.checksums(&row)?)?;
-        self.health.note_progress();
-        Ok(chunk)
+    /// Like [`plan_chunk`](Self::plan_chunk), but reads on the calling thread.
+    pub(super) fn read(&self, name: NameRef<'_>) -> io::Result<Option<Chunk>> {
+        self.plan_chunk(name.to_name())?.run(self)
     }
 
-    /// Reads only the pages of a chunk that have `range`. Returns `None` for any problem with them: [`read`](Self::read) deals with it.
-    pub(crate) fn read_excerpt(
+    /// Plans the read of a chunk. Its result is `None` if the disk does not have the chunk, or if it was damaged.
+    pub(crate) fn plan_chunk(&self, name: Name) -> Planned<'_, Option<Chunk>> {
+        let Some((row, reader)) = self.locate(name.as_name())? else { return Ok(Plan::ready(Ok(None))) };
+        let plan = self.plan_row(name, row, reader, self.check_for(&row)?)?;
+        Ok(plan.map(|result| result.inspect(|_| self.health.note_progress())))
+    }
+
+    /// Plans a read of only the pages that have `range` of a chunk. Its result is `None` for any problem with them, because
+    /// [`plan_chunk`](Self::plan_chunk) deals with that.
+    pub(crate) fn plan_excerpt(
         &self,
         name: NameRef<'_>,
-        range: &Range<usize>,
-    ) -> io::Result<Option<Excerpt>> {
-        let Some(row) = self.index.get(name)? else { return Ok(None) };
-        let Some(_reader) = self.regions.read(row.region) else { return Ok(None) };
-        let (Some(checksums), chunk_len) = (self.checksums(&row)?, row.length as usize) else {
-            return Ok(None);
-        };
-        if ![range.start, range.end, chunk_len, MAX_CHUNK].is_sorted() {
-            return Ok(None);
+        range: Range<usize>,
+    ) -> Planned<'_, Option<Excerpt>> {
+        let nothing = || Ok(Plan::ready(Ok(None)));
+        let Some((row, reader)) = self.locate(name)? else { return nothing() };
+        let chunk_len = row.length as usize;
+        // Once another process may have reused its place, a chunk is only verified as a whole.
+        if self.is_read_only() || ![range.start, range.end, chunk_len, MAX_CHUNK].is_sorted() {
+            return nothing();
         }
-        let pages = whole_pages(range, chunk_len);
-        let start = row.offset as usize + pages.start;
-        let read = (start % BLOCK + pages.len()).next_multiple_of(BLOCK);
-        let from = self.offset(row.region.slot, (start - start % BLOCK) as u64);
-        let storage = self.storage()?;
-        let read_range = |buffer: &mut [u8]| {
-            storage.device.read_at(buffer, from).ok()?;
-            let bytes = &buffer[start % BLOCK..][..pages.len()];
-            let is_intact = row.integrity.verify_pages(&checksums, pages.start, bytes);
-            is_intact.then(|| Bytes::copy_from_slice(&bytes[range.start - pages.start..][..range.len()]))
+        let Some(checksums) = self.index.checksums(&row)? else { return nothing() };
+        let pages = whole_pages(&range, chunk_len);
+        let start = self.offset(row.region.slot, row.offset.into());
+        let extent = start + pages.start as u64..start + pages.end as u64;
+        let Ok(read) = BlockRead::covering(&extent, ReadBuffer::temporary) else { return nothing() };
+        let cut = move |read: BlockRead| {
+            let bytes = read.bytes(&extent)?;
+            if !row.integrity.verify_pages(&checksums, pages.start, bytes) {
+                return None;
+            }
+            self.health.note_progress();
+            let bytes = Bytes::copy_from_slice(&bytes[range.start - pages.start..][..range.len()]);
+            Some(Excerpt { bytes, chunk_len })
         };
-        let Ok(Some(bytes)) = with_buffer(read, read_range) else { return Ok(None) };
-        self.health.note_progress();
-        Ok(Some(Excerpt { bytes, chunk_len }))
+        Ok(Plan::new(vec![read], move |mut reads| {
+            drop(reader);
+            Ok(reads.pop().and_then(cut))
+        }))
     }
 
-    /// Returns the page checksums of a chunk. Once another process may have reused its place, a chunk is only verified as a whole.
-    fn checksums(&self, row: &Row) -> io::Result<Option<PageChecksums>> {
-        if self.is_read_only() { Ok(None) } else { self.index.checksums(row) }
+    /// Returns the row of a chunk, and keeps its region from being reused.
+    fn locate(&self, name: NameRef<'_>) -> io::Result<Option<(Row, Reader<'_>)>> {
+        Ok(self.index.get(name)?.and_then(|row| Some((row, self.regions.read(row.region)?))))
+    }
+
+    /// Returns the cheapest check that suffices for a chunk.
+    pub(super) fn check_for(&self, row: &Row) -> io::Result<Check> {
+        // Another process may have reused the chunk's place.
+        if self.is_read_only() {
+            return Ok(Check::Strongest);
+        }
+        Ok(match row.integrity {
+            Integrity::Checksum { .. } => Check::Checksum,
+            Integrity::Digest(_) => self.index.checksums(row)?.map_or(Check::Strongest, Check::Pages),
+        })
     }
 
     /// Whether the disk has a chunk.
@@ -73,55 +113,45 @@ impl Disk {
         Ok((0..wanted.len()).filter(|at| removed[*at] || !stored[*at]).map(|at| wanted[at]).collect())
     }
 
-    /// Reads a chunk from its place. The caller holds the region. A chunk that is damaged or cannot be read is removed,
-    /// so that nobody fails on it again. The row's strongest hash decides unless the `checksums` match.
-    pub(super) fn read_checked(
-        &self,
-        name: NameRef<'_>,
-        row: &Row,
-        checksums: Option<PageChecksums>,
-    ) -> io::Result<Option<Chunk>> {
-        let (start, length) = (row.offset as usize, row.length as usize);
-        let skipped = start % BLOCK;
-        let read = (skipped + length).next_multiple_of(BLOCK);
-        if length > MAX_CHUNK || (start - skipped + read) as u64 > self.tuning.region {
-            self.remove_damaged(name, row)?;
-            return Ok(None);
-        }
-        let from = self.offset(row.region.slot, (start - skipped) as u64);
-        let range = skipped..skipped + length;
-        let storage = self.storage()?;
-        // Returns whether the chunk is intact.
-        let read_into = |buffer: &mut [u8]| -> io::Result<bool> {
-            storage.device.read_at(buffer, from)?;
-            let bytes = &buffer[range.clone()];
-            Ok(checksums.is_some_and(|sums| row.integrity.verify_pages(&sums, 0, bytes))
-                || row.integrity.verify(bytes))
+    /// Plans the read of a chunk from its place. A chunk that is damaged or cannot be read is removed, so that nobody fails on it again.
+    pub(super) fn plan_row<'d>(
+        &'d self,
+        name: Name,
+        row: Row,
+        reader: Reader<'d>,
+        check: Check,
+    ) -> Planned<'d, Option<Chunk>> {
+        let Some(extent) = self.extent(&row) else {
+            return Ok(Plan::ready(self.remove_damaged(name.as_name(), &row).map(|()| None)));
         };
-        let attempt = if Pages::suit(length) {
-            Pages::with_len(read).map(|mut pages| {
-                let is_intact = read_into(&mut pages.as_mut()[..read])?;
-                Ok(is_intact.then(|| pages.freeze(range.clone())))
-            })
-        } else {
-            with_buffer(read, |buffer| -> io::Result<_> {
-                Ok(read_into(buffer)?.then(|| Bytes::copy_from_slice(&buffer[range.clone()])))
-            })
+        let Ok(read) = BlockRead::covering(&extent, |len| ReadBuffer::for_chunk(len, row.length as usize))
+        else {
+            // A lack of memory is no fault of the disk.
+            return Ok(Plan::ready(Ok(None)));
         };
-        // A lack of memory is no fault of the disk.
-        let Ok(result) = attempt else { return Ok(None) };
-        if let Ok(Some(bytes)) = result {
-            return Ok(Some(match row.integrity.digest() {
-                Some(digest) => Chunk::checked(bytes, digest),
-                None => Chunk::of(bytes),
-            }));
+        Ok(Plan::new(vec![read], move |mut reads| {
+            let _reader = reader;
+            let Some(read) = reads.pop() else { return Ok(None) };
+            if read.bytes(&extent).is_some_and(|bytes| check.accepts(&row, bytes)) {
+                let start = (extent.start - read.offset) as usize;
+                return Ok(Some(row.chunk(read.buffer.into_chunk(start..start + row.length as usize))));
+            }
+            self.remove_damaged(name.as_name(), &row)?;
+            match read.result {
+                // A file that was truncated is no reason to bypass the disk.
+                Err(problem) if problem.kind() != ErrorKind::UnexpectedEof => Err(problem),
+                _ => Ok(None),
+            }
+        }))
+    }
+
+    /// Returns the bytes of the file that hold a chunk. `None` if the row is damaged, and reaches beyond a chunk's or a region's length.
+    pub(super) fn extent(&self, row: &Row) -> Option<Range<u64>> {
+        let end = u64::from(row.offset) + u64::from(row.length);
+        if row.length as usize > MAX_CHUNK || end.next_multiple_of(BLOCK as u64) > self.tuning.region {
+            return None;
         }
-        self.remove_damaged(name, row)?;
-        match result {
-            // A file that was truncated is no reason to bypass the disk.
-            Err(problem) if problem.kind() != io::ErrorKind::UnexpectedEof => Err(problem),
-            _ => Ok(None),
-        }
+        Some(self.offset(row.region.slot, row.offset.into())..self.offset(row.region.slot, end))
     }
 
     fn remove_damaged(&self, name: NameRef<'_>, row: &Row) -> io::Result<()> {

@@ -21,7 +21,8 @@
 //!
 //! Releases up to 0.5.0 accept only the length of version 1. They take any other chunk for missing, and fetch it again.
 
-use fabric_chunk::{Checksum, Stored};
+use bytes::Bytes;
+use fabric_chunk::{Checksum, Chunk, Stored};
 use naming::{Digest, Name, NameRef};
 
 use super::Integrity;
@@ -120,6 +121,14 @@ impl Row {
     /// Describes the chunk for users of the store.
     pub(super) fn describe(&self, name: NameRef<'_>) -> Stored {
         Stored { name: name.to_name(), digest: self.integrity.digest(), length: self.length }
+    }
+
+    /// Returns the chunk for `bytes` that were verified against this row.
+    pub(super) fn chunk(&self, bytes: Bytes) -> Chunk {
+        match self.integrity.digest() {
+            Some(digest) => Chunk::checked(bytes, digest),
+            None => Chunk::of(bytes),
+        }
     }
 
     /// Returns the key of a row of `kind` for this place.

@@ -4,6 +4,7 @@
 
 use std::io;
 
+use super::read::Check;
 use super::row::Scrubbed;
 use super::{Disk, file, pins};
 
@@ -79,9 +80,9 @@ impl Scrubber {
             let name = content.name.as_name();
             let _operation = working();
             if let Some(row) = disk.index.get(name)?.filter(|row| content.is_at(row))
-                && let Some(_reader) = disk.regions.read(row.region)
+                && let Some(reader) = disk.regions.read(row.region)
             {
-                disk.read_checked(name, &row, None)?;
+                disk.plan_row(content.name, row, reader, Check::Strongest)?.run(disk)?;
                 disk.counting.scrubbed.add(1);
             }
             bytes += u64::from(content.length).max(MIN_READ);

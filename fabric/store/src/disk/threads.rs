@@ -2,8 +2,8 @@
 //!
 //! | thread | does |
 //! |---|---|
-//! | readers, on demand | read chunks |
-//! | lookups, on demand | query the index, without waiting behind the readers |
+//! | reader | takes all [jobs](super::dispatcher) that wait, queries the index, and submits their reads in batches |
+//! | bulk | runs the jobs that write to the index, or query thousands of rows |
 //! | writer | appends chunks to the open region |
 //! | eviction | empties regions, and has their hot chunks written again |
 //! | care | opens the disk, probes it while it is bypassed, and reads all chunks slowly to find damage |
@@ -13,56 +13,28 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use parking_lot::RwLock;
-use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
+use super::dispatcher::{Dispatcher, Job};
+use super::plan::{Plan, Planned};
 use super::{Disk, care, eviction, write};
 use crate::OpenError;
 use crate::policy::History;
 
-/// Maximum number of concurrent reads: the depth of the drive's queue.
-const MAX_READS: usize = 32;
-/// Maximum number of concurrent queries to the index. Most are answered from memory.
-const MAX_LOOKUPS: usize = 8;
+/// Maximum number of reader threads that work at once. A drive gets more than one only while that one falls behind.
+const MAX_READERS: usize = 8;
 /// The interval at which a waiting caller checks whether the disk has been bypassed.
 const WAIT_STEP: Duration = Duration::from_millis(100);
 /// While the store closes, it looks this often whether its threads have ended, or hang.
 pub(super) const CLOSE_STEP: Duration = Duration::from_millis(1);
 
-/// The kind of a job, which selects its threads and its time limit.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Job {
-    Read,
-    Lookup,
-    /// A query for thousands of rows. It may take as long as a write.
-    Bulk,
-}
-
-/// Threads that start on demand: those of a runtime that has no tasks.
-struct Pool(Option<Runtime>);
-
-impl Pool {
-    fn new(name: &str, threads: usize) -> io::Result<Self> {
-        Ok(Self(Some(Builder::new_current_thread().thread_name(name).max_blocking_threads(threads).build()?)))
-    }
-}
-
-impl Drop for Pool {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
 /// A disk with its threads. They end when this is dropped.
 pub(crate) struct Running {
     pub(crate) disk: Arc<Disk>,
-    /// The pools for reads and for lookups. `None` once the store is closed.
-    pools: RwLock<Option<[Pool; 2]>>,
-    /// Each thread and each job has a receiver.
+    readers: Arc<Dispatcher>,
+    bulk: Arc<Dispatcher>,
+    /// Each thread has a receiver.
     threads: watch::Sender<()>,
     /// Each thread that may write to the file has a receiver.
     writers: watch::Sender<()>,
@@ -99,13 +71,17 @@ impl Running {
         history: Arc<History>,
         opened: oneshot::Sender<Result<(), OpenError>>,
     ) -> io::Result<Self> {
-        let pools = [Pool::new("store-read", MAX_READS)?, Pool::new("store-lookup", MAX_LOOKUPS)?];
+        let disk = Arc::new(disk);
+        let threads = watch::Sender::new(());
         let running = Self {
-            disk: Arc::new(disk),
-            pools: RwLock::new(Some(pools)),
-            threads: watch::Sender::new(()),
+            readers: Dispatcher::new("store-read", MAX_READERS, Arc::clone(&disk), threads.clone()),
+            bulk: Dispatcher::new("store-bulk", 1, Arc::clone(&disk), threads.clone()),
+            disk,
+            threads,
             writers: watch::Sender::new(()),
         };
+        running.readers.start()?;
+        running.bulk.start()?;
         running.spawn("store-write", write::run)?;
         running.spawn("store-evict", move |disk| eviction::run(disk, &history))?;
         running.spawn("store-care", move |disk| {
@@ -116,30 +92,34 @@ impl Running {
     }
 
     fn spawn(&self, name: &str, run: impl FnOnce(&Disk) + Send + 'static) -> io::Result<()> {
+        let disk = Arc::clone(&self.disk);
         let writer = self.writers.subscribe();
-        let run = self.tracked(move |disk: &Disk| {
-            run(disk);
-            drop(writer);
-        });
-        thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
-    }
-
-    /// Returns work that [`close`](Self::close) waits for.
-    fn tracked<F: FnOnce(&Disk)>(&self, run: F) -> impl FnOnce() + use<F> {
-        let (disk, alive) = (Arc::clone(&self.disk), self.threads.subscribe());
-        move || {
+        let alive = self.threads.subscribe();
+        let run = move || {
             run(&disk);
+            drop(writer);
             // In this order, because whoever waits for the threads wants the disk for itself.
             drop(disk);
             drop(alive);
-        }
+        };
+        thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
     }
 
-    /// Runs a job on another thread. Returns `None` if it fails, or if the disk is bypassed or closed. A backlog only delays it.
+    /// Like [`read`](Self::read), for a job that uses only the index.
     pub(crate) async fn call<T: Send + 'static>(
         &self,
         kind: Job,
         job: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        self.read(kind, |disk| Ok(Plan::ready(job(disk)))).await
+    }
+
+    /// Runs a job and the reads that it plans on another thread. Returns `None` if it fails, or if the disk is bypassed or closed.
+    /// A backlog only delays it.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        kind: Job,
+        job: impl FnOnce(&Disk) -> Planned<'_, T> + Send + 'static,
     ) -> Option<T> {
         let Disk { health, tuning, counting, .. } = &*self.disk;
         if !health.is_well() {
@@ -149,12 +129,13 @@ impl Running {
         let (reply, mut answer) = oneshot::channel();
         self.submit(kind, move |disk| {
             if reply.is_closed() {
-                return;
+                return Plan::ready(());
             }
             let operation = disk.health.start("reading", limit);
-            let result = job(disk);
-            drop(operation);
-            _ = reply.send(result.inspect_err(|problem| disk.fail(problem)).ok());
+            job(disk).unwrap_or_else(|problem| Plan::ready(Err(problem))).map(move |result| {
+                drop(operation);
+                _ = reply.send(result.inspect_err(|problem| disk.fail(problem)).ok());
+            })
         });
         loop {
             match timeout(WAIT_STEP, &mut answer).await {
@@ -169,12 +150,9 @@ impl Running {
     }
 
     /// Runs a job on another thread, and does not wait for it.
-    pub(crate) fn submit(&self, kind: Job, job: impl FnOnce(&Disk) + Send + 'static) {
-        if let Some([reads, lookups]) = &*self.pools.read()
-            && let Pool(Some(pool)) = if kind == Job::Read { reads } else { lookups }
-        {
-            pool.spawn_blocking(self.tracked(job));
-        }
+    pub(crate) fn submit(&self, kind: Job, job: impl FnOnce(&Disk) -> Plan<'_, ()> + Send + 'static) {
+        let dispatcher = if kind == Job::Bulk { &self.bulk } else { &self.readers };
+        dispatcher.submit(kind, Box::new(job));
     }
 
     /// Ends the writing threads when they have written what waits. If the disk is bypassed, what waits is lost.
@@ -191,7 +169,8 @@ impl Running {
 
     fn stop(&self) {
         self.stop_writing();
-        drop(self.pools.write().take());
+        self.readers.stop();
+        self.bulk.stop();
         self.disk.news.notify_waiters();
     }
 

@@ -6,9 +6,10 @@ use fabric_chunk::purge::{Drive, purge};
 use naming::component::ComponentType;
 use naming::{Component, Name, NameRef};
 
-use super::{POLL, Store};
+use super::{Inner, POLL, Store};
 use crate::Stored;
 use crate::disk::{Job, Running};
+use crate::drives::PAGE;
 
 impl Store {
     /// Removes all chunks and pins whose names begin with `prefix`, and waits until they have left the disk. Returns their number, or `None` if
@@ -28,9 +29,11 @@ impl Store {
         for drive in Vec::from_iter(self.0.drives.allocated()) {
             drive.disk.queue.flush();
             let unpinned = prefixes.clone();
-            is_done &= drive.call(Job::Lookup, move |disk| disk.unpin_below(&unpinned)).await.is_some()
+            is_done &= drive.call(Job::Bulk, move |disk| disk.unpin_below(&unpinned)).await.is_some()
                 && self.purge(drive, &prefixes, &mut names).await.is_some();
         }
+        // A preloaded chunk that the disk has evicted since is in none of the listings.
+        self.0.preloaded.invalidate_all();
         is_done.then_some(names.len() as u64)
     }
 
@@ -57,6 +60,20 @@ impl Store {
             return Some(self.0.memory.list(prefix, limit));
         }
         self.try_list(prefix, limit).await
+    }
+
+    /// Returns the first chunks below `prefix`: those on disk, or those in memory if there is no disk. `None` if the disk does not answer.
+    ///
+    /// If there are only a few, the same job reads the short ones. A [`get`](Self::get) that follows soon then needs no job of its own.
+    pub async fn list_and_preload(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
+        let Inner { drives, memory, preloaded, .. } = &*self.0;
+        if drives.is_empty() || limit > PAGE {
+            return self.list_lowest_tier(prefix, limit).await;
+        }
+        let began = preloaded.now();
+        let listing = drives.list_and_read(prefix, limit, memory).await?;
+        preloaded.extend(began, listing.chunks);
+        Some(listing.stored)
     }
 
     /// Returns the names below `prefix` that are in memory, and those that wait for the disk.

@@ -1,4 +1,4 @@
-//! Real drives: small reads, deep queues, several of them, a lower capacity, and shares.
+//! Real drives: small reads, several of them, a lower capacity, and shares.
 
 use futures_util::future::join_all;
 
@@ -47,21 +47,6 @@ async fn a_range_costs_its_pages_and_is_verified() {
     assert_eq!(excerpt(CHUNK - 1..CHUNK + 1).await, None);
     faults.set(Fault::FlipsBits);
     assert_eq!(excerpt(0..1).await, None);
-}
-
-#[tokio::test]
-async fn a_backlog_fills_the_queue_and_loses_no_read() {
-    let folder = TempDir::new().unwrap();
-    let (store, faults) = open(folder.path(), without_care()).await;
-    (0..1000).for_each(|number| store.put(file("a", number), Chunk::of(vec![1]), Keep::Disk));
-    until(&store, |_| !store.is_in_memory(file("a", 999).as_name())).await;
-    faults.set(Fault::ReadsHang);
-    let release = async {
-        until(&store, |_| faults.hanging.load(Ordering::SeqCst) >= 32).await;
-        assert!(store.has(file("a", 0).as_name()).await, "a lookup does not wait behind reads");
-        faults.set(Fault::None);
-    };
-    assert_eq!(tokio::join!(count(&store, "a", 1000), release).0, 1000);
 }
 
 #[tokio::test]

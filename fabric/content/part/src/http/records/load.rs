@@ -104,7 +104,8 @@ impl Records {
     async fn read(&self, key: &Name, purge_epoch: u64) -> Option<Decoded> {
         let prefix = record::prefix(key).ok()?;
         let is_record = |stored: &Stored| stored.name.as_name().starts_with(prefix.as_name());
-        let mut listed = self.store.list(key.as_name(), FIRST_LISTING).await?;
+        // For a small file, this one job also reads the record and the body.
+        let mut listed = self.store.list_and_preload(key.as_name(), FIRST_LISTING).await?;
         let is_new = listed.is_empty();
         if listed.len() == FIRST_LISTING
             && listed.last().is_some_and(|last| last.name < prefix || is_record(last))
