@@ -101,6 +101,12 @@ impl Extents {
         self.0.range(range.clone()).map(|(start, extent)| extent.range.end.min(range.end) - start).sum()
     }
 
+    /// Returns the ranges of the extents that have bytes of `range`, in order.
+    pub fn overlapping(&self, range: Range<u64>) -> Vec<Range<u64>> {
+        let first = self.at(range.start).map_or(range.start, |extent| extent.range.start);
+        self.0.range(first..range.end).map(|(_, extent)| extent.range.clone()).collect()
+    }
+
     /// Returns extents that cover a range without a gap, in order.
     pub fn covering(&self, range: &Range<u64>) -> Option<Vec<Extent>> {
         let (mut position, mut found) = (range.start, Vec::new());

@@ -16,6 +16,7 @@
 //! | `download` | the readers and transfers of one object wait here for each other |
 //! | `plan` | decides without I/O who waits for whom, how far a transfer reads ahead, and which bytes stay in memory |
 //! | `seek` | the sizes of a seek's frames and requests |
+//! | `widen` | the rule by which a densely read object is fetched ahead |
 //! | `objects`, `loads` | sparse objects in the store, and reads from its disk |
 //! | `pipeline` | makes a run of requests for single chunks |
 //! | [`wire`] | the messages of a run between nodes |
@@ -32,6 +33,7 @@ mod reader;
 mod run;
 mod seek;
 mod transfer;
+mod widen;
 pub mod wire;
 
 use std::ops::Range;
@@ -54,6 +56,7 @@ pub use plan::{Intent, SEEK_BYTES, TRANSFER_BYTES, reserve_transfer};
 pub use reader::Reader;
 pub use run::{Body, ByteStream, Frame, Frames, Run, RunError};
 pub use seek::{FIRST_FRAME_LEN, Seek};
+pub use transfer::FirstGap;
 
 /// The smallest page of a [`Framing`].
 pub const MIN_PAGE: u64 = 4 << 10;
@@ -255,6 +258,11 @@ impl Read {
 
     fn parallel(&self) -> Option<(&ConnectionLimit, &dyn Parts)> {
         self.resolved.upstream.as_ref()?.parallel()
+    }
+
+    /// Whether a request or a transfer for `range` is [widened](widen): it has plain bytes beyond those that the reader wants.
+    fn is_widened(&self, range: &Range<u64>) -> bool {
+        !self.is_framed() && range.end > self.resolved.range.end
     }
 
     /// Widens a range to whole pages.

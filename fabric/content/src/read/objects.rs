@@ -13,6 +13,7 @@ use quick_cache::unsync::Cache;
 use super::MIN_PAGE;
 use super::fragment::Fragment;
 use super::loads::Loads;
+use super::widen::MissedRange;
 use crate::chunk::{self, CHUNK_LEN};
 use crate::counters::Counts;
 use crate::extents::{Extent, Extents, chunk_around};
@@ -152,6 +153,20 @@ impl Objects {
     /// Returns an upper bound for the cached bytes in a range that begins with a gap.
     pub(super) async fn cached_len(&self, object: &Object, range: &Range<u64>) -> u64 {
         self.with_extents(object, |extents| extents.len_within(range)).await.unwrap_or(0)
+    }
+
+    /// Returns the end of the [widened](MissedRange::widened_end) request for a range, if its object is read densely.
+    pub(super) async fn widened_end(&self, object: &Object, missed: &MissedRange) -> Option<u64> {
+        let listed = self.with_extents(object, |extents| extents.overlapping(missed.surroundings())).await?;
+        // The list may have evicted extents. Look them up only if the list is dense, so that scattered reads cost no lookups.
+        missed.widened_end(&listed)?;
+        let mut cached = Vec::new();
+        for range in listed {
+            if self.cached_until(object, range.clone()).await == range.end {
+                cached.push(range);
+            }
+        }
+        missed.widened_end(&cached)
     }
 
     /// Returns the end of the gap at the start of `range`: the start of cached bytes that are worth a further request.

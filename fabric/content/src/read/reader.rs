@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::download::Position;
 use super::plan::{Arrival, reserve_transfer};
 use super::seek::MAX_FINISHED_LEN;
-use super::transfer::{self, Failure, Gaps};
+use super::transfer::{self, Failure, FirstGap, Gaps};
 use super::{FRAME_TIMEOUT, Fragment, MIN_PAGE, Read, ReadError, Resolved, Run, STALL, Upstream, late};
 use crate::chunk::CHUNK_LEN;
 use crate::counters::add;
@@ -82,6 +82,20 @@ impl Reader {
     pub fn follow(&self, run: Run, memory: Reservation) {
         self.read.download.note_sender(run.from);
         transfer::follow(&self.read, self.read.first_slice(self.read.resolved.range.clone()), run, memory);
+    }
+
+    /// Returns the first gap of plain bytes, for a front end that requests it itself. With `may_widen`, the gap of a densely read object
+    /// extends beyond the range. Returns `None` if no byte is missing, if there is no memory, or if a peer wants only a stripe.
+    pub async fn first_gap(&mut self, may_widen: bool) -> Option<FirstGap> {
+        if self.read.resolved.stripe.is_some() {
+            return None;
+        }
+        FirstGap::find(&self.read, self.read.first_slice(self.rest.clone()), may_widen).await
+    }
+
+    /// Fills the [first gap](Self::first_gap) from a run that begins with it.
+    pub fn fill(&mut self, gap: FirstGap, run: Run) {
+        self.gaps = Some(Gaps::begin_with(&self.read, gap, run));
     }
 
     /// Opens the requests for the missing plain bytes, so that a response can promise them. A later request may meet an expired

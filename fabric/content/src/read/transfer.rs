@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use self::bytes::Partial;
 use super::download::Progress;
 use super::plan::{Memory, Pace, TRANSFER_BYTES};
-use super::{Body, Fragment, Read, ReadError, Run};
+use super::{Body, Fragment, Intent, Read, ReadError, Run};
 use crate::chunk::{self, CHUNK_LEN};
 use crate::extents::chunk_around;
 use crate::parallel::Meter;
@@ -34,6 +34,7 @@ use crate::route::Waiting;
 use crate::sources::{Hedge, RETRY_TIMEOUT};
 use crate::{FetchedFrom, OriginError, Stripe};
 use ahead::{Ahead, Purpose};
+pub use gaps::FirstGap;
 pub(super) use gaps::Gaps;
 pub(super) use slow_reader::hold_borrowed;
 
@@ -150,14 +151,12 @@ impl Transfer {
     ) -> Vec<Self> {
         let wanted = TRANSFER_BYTES.min(range.end.saturating_sub(range.start));
         let lacks_memory = memory.as_ref().is_some_and(|memory| memory.bytes() < wanted);
+        // A widened transfer runs to its end as a download does, so the next ranges can wait for it.
+        let intent = if read.is_widened(range) { Intent::Whole } else { read.resolved.intent };
         let transfer = |&stripe: &Option<Stripe>| {
             let range = stripe.map_or(range.start, |stripe| stripe.next(range.start))..range.end;
-            let pace = Pace {
-                intent: read.resolved.intent,
-                is_striped: stripe.is_some(),
-                is_framed: read.is_framed(),
-                lacks_memory,
-            };
+            let pace =
+                Pace { intent, is_striped: stripe.is_some(), is_framed: read.is_framed(), lacks_memory };
             let progress = read.download.add_transfer(range.clone(), stripe, pace.reach());
             let read = Arc::clone(read);
             let memory = memory.clone();
@@ -216,7 +215,19 @@ impl Transfer {
         }
     }
 
-    /// Fetches one fragment after the other. A fragment ends at the next border of a chunk, or before.
+    /// Returns the end of the fragment that begins at `position`: the next border of a chunk, or an earlier byte.
+    fn fragment_end(&self, position: u64) -> u64 {
+        let wanted_end = self.read.resolved.range.end;
+        // The reader of a widened transfer must not wait for the extra bytes.
+        let end = if position < wanted_end && self.read.is_widened(&self.range) {
+            wanted_end
+        } else {
+            self.range.end
+        };
+        chunk_around(self.read.object(), position).end.min(end)
+    }
+
+    /// Fetches one fragment after the other.
     async fn run(&mut self, first: Option<Run>) -> Result<(), Stop> {
         let mut position = self.range.start;
         let mut run = match first {
@@ -242,7 +253,7 @@ impl Transfer {
                 self.progress.skip_to(self.range.end);
                 return Ok(());
             }
-            let next = position..chunk_around(self.read.object(), position).end.min(self.range.end);
+            let next = position..self.fragment_end(position);
             let mut partial = None;
             let began = Instant::now();
             let received = tokio::select! {
@@ -278,7 +289,8 @@ impl Transfer {
     }
 
     fn outlives_readers(&self) -> bool {
-        self.read.resolved.upstream.as_ref().is_some_and(|upstream| upstream.outlives_readers())
+        self.read.is_widened(&self.range)
+            || self.read.resolved.upstream.as_ref().is_some_and(|upstream| upstream.outlives_readers())
     }
 
     /// Waits until the readers have left, unless the transfer outlives them.

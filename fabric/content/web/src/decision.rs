@@ -3,6 +3,7 @@
 //! 1. [`bypass`]: may the request use the cache at all?
 //! 2. [`select`]: which bytes of which record does it want?
 //! 3. [`is_usable`]: are enough of them cached? If so, and there is no [proof](crate::proof) for a hit, [`probe`] begins a revalidation.
+//!    If some are missing, the request for them [may be the probe](may_probe_gap), and [may fetch ahead](may_widen).
 //! 4. [`judge`]: what does the origin's response to the revalidation mean for this request?
 //! 5. [`admit`]: may a new response be cached?
 //!
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_content::chunk::CHUNK_LEN;
+use headers::HeaderMapExt as _;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 
@@ -25,7 +27,7 @@ use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, has_directive};
 use crate::permit::Listed;
 use crate::range::{self, Wanted};
-use crate::{Freshness, Reason, Record, Request, name, seek, vendor};
+use crate::{Freshness, Reason, Record, Request, name, proof, seek, vendor};
 
 /// Maximum length of a cacheable body that each waiter may fetch for itself, after the first reader got another one.
 pub const MAX_UNSHARED_BYTES: u64 = 8 * CHUNK_LEN;
@@ -82,6 +84,8 @@ pub enum Probe {
     Conditional,
     /// For one byte, without a condition.
     OneByte,
+    /// For the first missing bytes, without a condition. One response then confirms the version and fills the gap.
+    Gap(std::range::Range<u64>),
     /// As a `HEAD`. Docker Hub does not count those against its rate limit, and a model hub answers them without its CDN.
     Head,
     /// Unchanged.
@@ -152,8 +156,7 @@ pub fn is_usable(request: &Request, cached: &Cached) -> bool {
         Coverage::Complete => true,
         Coverage::Nothing => false,
         _ if record.body.validator == Validator::Weak => false,
-        // A vendor header that only the operator has allowed may get a gap in frames.
-        _ if vendor::unknown(&request.headers, request.query(), &[]).is_some() => false,
+        _ if may_get_frames(request) => false,
         // A gap would cost the whole signed range after the revalidation. A client that seeks will probably leave before the gap.
         Coverage::Start => !request.fixes_range() || cached.selection.may_be_seek(),
         // A signed range cannot skip cached bytes that follow a gap.
@@ -161,7 +164,45 @@ pub fn is_usable(request: &Request, cached: &Cached) -> bool {
     }
 }
 
-/// Returns the first probe of a revalidation.
+/// Whether a request has a vendor header that only the operator has allowed. The origin may then send a gap in frames.
+fn may_get_frames(request: &Request) -> bool {
+    vendor::unknown(&request.headers, request.query(), &[]).is_some()
+}
+
+/// Whether bytes are missing, and a [`Probe::Gap`] can take the place of the first [`probe`].
+pub fn may_probe_gap(request: &Request, cached: &Cached) -> bool {
+    let selection = &cached.selection;
+    let needs_gap_now = match cached.coverage {
+        Coverage::Complete => false,
+        // A client that seeks will probably leave before the gap. But credentials may have expired by the time it gets there.
+        Coverage::Start => !selection.may_be_seek() || !request.is_anonymous(),
+        Coverage::Nothing | Coverage::Later => true,
+    };
+    needs_gap_now
+        && !cached.is_borrowed
+        && cached.listed != Listed::Other
+        && selection.record.body.validator != Validator::Weak
+        && !selection.record.is_known_to(&request.headers)
+        && !request.fixes_range()
+        && !may_get_frames(request)
+        && probe(request, selection) != Probe::Original
+}
+
+/// Whether a [`Probe::Gap`] may fetch bytes behind the client's range. That saves requests only if the client's next range is then a hit.
+pub fn may_widen(request: &Request, cached: &Cached) -> bool {
+    let is_next_range_hit = || {
+        // The permit of a signed request covers only an equal one.
+        let has_permit = cached.has_permit && !request.is_signed();
+        proof::for_hit(request, &Cached { coverage: Coverage::Complete, has_permit, ..cached.clone() })
+            .is_some()
+    };
+    cached.selection.is_range
+        && !cached.selection.may_be_seek()
+        && may_probe_gap(request, cached)
+        && is_next_range_hit()
+}
+
+/// Returns the first probe of a revalidation that fetches no gap.
 pub fn probe(request: &Request, Selection { record, is_range, .. }: &Selection) -> Probe {
     let lacks_checksums = !is_range && record.lacks_checksums(&request.headers);
     let has_no_body = request.method == Method::HEAD || record.body.length == 0;
@@ -199,7 +240,11 @@ impl Probe {
         if let Some((name, value)) = self.condition(request, record) {
             headers.insert(name, value.clone());
         }
-        if self.changes_range(request, record) {
+        if let Self::Gap(gap) = self
+            && let Ok(range) = headers::Range::bytes(gap)
+        {
+            headers.typed_insert(range);
+        } else if self.changes_range(request, record) {
             headers.insert(header::RANGE, HeaderValue::from_static("bytes=0-0"));
         }
         if self == Self::Head {
@@ -223,7 +268,7 @@ impl Probe {
     }
 
     fn changes_range(self, request: &Request, record: &Record) -> bool {
-        matches!(self, Self::Conditional | Self::OneByte)
+        matches!(self, Self::Conditional | Self::OneByte | Self::Gap(_))
             && record.body.validator != Validator::Weak
             && !request.fixes_range()
     }

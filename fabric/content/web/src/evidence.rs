@@ -29,6 +29,17 @@ pub struct Evidence<'a> {
     pub requested: SystemTime,
 }
 
+impl Evidence<'_> {
+    /// Whether the origin has answered this very request, here or at a peer. Bytes that a peer sends without that prove nothing.
+    pub fn is_confirmed(self) -> bool {
+        match self.sender {
+            Sender::Origin => true,
+            Sender::Peer { .. } => !outcome::is_unconfirmed(self.headers),
+            Sender::PeerByName => false,
+        }
+    }
+}
+
 /// The sender of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sender {
@@ -39,12 +50,15 @@ pub enum Sender {
         /// The lifetime that is left at the peer.
         freshness: Option<Freshness>,
     },
+    /// A peer that has sent the body [by name](crate::proof::Proof::ByName), and has not checked the reader's permission.
+    PeerByName,
 }
 
 /// The point at which the cache looks at a response.
 #[derive(Clone, Copy, Debug)]
 pub enum Occasion<'a> {
-    /// It answers a probe, and [`judge`](crate::decision::judge) has given this verdict.
+    /// It answers a probe, and [`judge`](crate::decision::judge) has given this verdict. The probe may be the
+    /// request for a [gap](crate::decision::Probe::Gap), which peers answer too.
     Revalidation(&'a Cached, &'a Verdict),
     /// Like [`Self::Revalidation`], after the client has stopped waiting. It gives no permission, because a refusal may have overtaken it.
     LateRevalidation(&'a Arc<Record>, &'a Verdict),
@@ -132,6 +146,7 @@ pub struct Grant {
 /// Returns what the response to a request proves.
 pub fn learn(request: &Request, occasion: Occasion<'_>, response: Evidence<'_>) -> Effects {
     match occasion {
+        Occasion::Revalidation(..) if !response.is_confirmed() => Effects::default(),
         Occasion::Revalidation(cached, verdict) => {
             let mut effects = compare(request, &cached.selection.record, verdict, response);
             if let Verdict::Confirmed { renews, .. } = verdict {

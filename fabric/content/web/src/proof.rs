@@ -4,6 +4,9 @@
 //! [`Grant`](crate::evidence::Grant), which says that the origin or a peer has just offered this version to this very request.
 //! A peer does so only after a revalidation, or with a proof of its own.
 //!
+//! The request for a [gap](crate::decision::Probe::Gap) is a revalidation, and gives a grant only if the origin has answered it. Bytes that
+//! a peer sends without the origin give none. They only complete the range, which then needs a proof or a revalidation as any other does.
+//!
 //! The node's NDN workers are anonymous clients of this cache. They keep what it gives them for a second.
 
 use std::time::SystemTime;

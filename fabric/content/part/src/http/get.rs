@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `lookup` | finds the entry for a request, and takes the cache lock after a miss |
 //! | `revalidate` | gets the permission for an entry: by a proof, or from the origin |
+//! | `gap` | requests the first missing bytes of an entry, which revalidates it too |
 //! | `fetch` | sends the client's own request to a peer or the origin |
 //! | `adopt` | takes a body that a peer sends by name |
 //! | `store`, `index` | caches a new response while it passes |
@@ -16,6 +17,7 @@
 mod adopt;
 mod background;
 mod fetch;
+mod gap;
 mod index;
 mod lookup;
 mod peer;
@@ -53,6 +55,8 @@ enum Phase {
     Check(Candidate),
     /// Ask the origin whether the client may have an entry.
     Revalidate(Candidate),
+    /// Request the first missing bytes of an entry. If the origin answers, that is the revalidation.
+    FetchGap(Candidate),
     /// Send the request to the nearest source: a peer, or the origin.
     Fetch(Fetch),
     /// Send the request to the origin, bypassing the peers' caches. The [`Reason`] is reported as the cause of the miss.
@@ -80,6 +84,7 @@ async fn step(cache: &Arc<Cache>, request: &Arc<ClientRequest>, phase: Phase, mi
         }
         Phase::Check(candidate) => revalidate::check(cache, request, candidate).await,
         Phase::Revalidate(candidate) => Box::pin(revalidate::revalidate(cache, request, candidate)).await,
+        Phase::FetchGap(candidate) => Box::pin(gap::fetch(cache, request, candidate)).await,
         Phase::Fetch(fetch) => Box::pin(fetch::fetch(cache, request, fetch)).await,
         Phase::FetchDirectly(reason) => Box::pin(fetch::fetch_directly(cache, request, reason, None)).await,
         Phase::Store(fetched, reason, lock) => {

@@ -9,6 +9,7 @@
 //! | `further_requests` | tests: a fault of a request that direct access would not send harms no client |
 //! | `node_names` | tests: a bucket in front of a name of the node shares the cache of path style |
 //! | `origins` | tests: origins that are slow, limit their rate, or have unusual headers |
+//! | `ranges` | tests: a range costs at most one request, dense reads cost few, and none mixes versions or leaks |
 //! | `refusals` | tests: a refusal of one user or URL changes nothing for the others |
 //! | `short_failures` | tests: a single error brings no old version back, and an outage costs few requests |
 //! | `slow_drives` | tests: a drive that is slower than the origin loses no chunk of a download |
@@ -29,6 +30,7 @@ mod node_names;
 mod object_store;
 mod origins;
 mod peers;
+mod ranges;
 mod refusals;
 mod short_failures;
 mod slow_drives;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use fabric_chunk::Keep;
 use node_budget::Reservation;
+use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -14,6 +15,7 @@ use super::ahead::{Ahead, Purpose, reserve, spawn};
 use super::{OPEN_TIMEOUT, follow};
 use crate::chunk::CHUNK_LEN;
 use crate::read::plan::{MAX_AHEAD, reserve_transfer};
+use crate::read::widen::MissedRange;
 use crate::read::{Intent, Read, ReadError, Retention, Run, Upstream};
 
 /// Maximum number of bytes ahead of a reader in which uncached ranges (gaps) are requested during its download.
@@ -33,6 +35,8 @@ const EARLY_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(in crate::read) struct Gaps {
     /// The end of the bytes that were searched for gaps.
     searched: u64,
+    /// Whether the front end has requested the [`FirstGap`] itself.
+    has_first: bool,
     requested: VecDeque<Range<u64>>,
     /// The requests that have no response yet. They are cancelled when their reader is dropped.
     opening: JoinSet<Result<(), ReadError>>,
@@ -40,7 +44,13 @@ pub(in crate::read) struct Gaps {
 
 impl Gaps {
     pub(in crate::read) fn after(position: u64) -> Self {
-        Self { searched: position, requested: VecDeque::new(), opening: JoinSet::new() }
+        Self { searched: position, has_first: false, requested: VecDeque::new(), opening: JoinSet::new() }
+    }
+
+    /// Begins the transfer of the first gap, with a run that the front end has opened.
+    pub(in crate::read) fn begin_with(read: &Arc<Read>, gap: FirstGap, run: Run) -> Self {
+        read.download.note_sender(run.from);
+        Self { has_first: true, ..Self::after(gap.fill(read, run)) }
     }
 
     /// Searches anew from `position` on, because the reader has met a gap that was not requested.
@@ -56,7 +66,9 @@ impl Gaps {
         rest: &Range<u64>,
     ) -> Result<(), ReadError> {
         // The first response shows whether the origin serves ranges at all.
-        self.searched = open_first_gap(read, read.first_slice(rest.clone())).await?;
+        if !self.has_first {
+            self.searched = open_first_gap(read, read.first_slice(rest.clone())).await?;
+        }
         if read.resolved.intent == Intent::Seek || read.retention() != Retention::All {
             self.request_next(read, rest).await;
         } else {
@@ -139,40 +151,90 @@ fn has_urgent_slices(read: &Read) -> bool {
 /// Begins a transfer for the first gap of a reader's `range`. Returns the byte from which later gaps are to be searched.
 async fn open_first_gap(read: &Arc<Read>, range: Range<u64>) -> Result<u64, ReadError> {
     let began = Instant::now();
-    let horizon = match read.resolved.intent {
-        Intent::Seek => range.end.min(range.start.saturating_add(LOOKAHEAD)),
-        Intent::Range | Intent::Whole => range.end,
-    };
-    let mut start = first_missing(read, range.start..horizon).await;
-    let _alone = loop {
-        if start >= horizon {
-            return Ok(start);
-        }
-        let alone = read.download.lock_request(start).await;
-        // Another reader may have requested the gap meanwhile.
-        match first_missing(read, start..horizon).await {
-            missing if missing == start => break alone,
-            missing => start = missing,
-        }
-    };
-    let mut gap = first_request(read, start..range.end).await;
-    // Without memory, the reader relays the rest when it arrives.
-    let Some(memory) = reserve_transfer(read.content.budget(), &(start..range.end)) else {
-        return Ok(range.end);
+    let Some(gap) = FirstGap::find(read, range.clone(), false).await else {
+        return Ok(horizon(read, &range));
     };
     let mut retries = read.retries(EARLY_RETRY_TIMEOUT.saturating_sub(began.elapsed()));
-    let run = read.open(gap.clone(), None, &mut retries).await?;
-    if !run.can_seek {
-        // Without range requests, each later gap would download all earlier bytes again. So this response fills all gaps.
-        gap.end = range.end;
+    let run = read.open(gap.range(), None, &mut retries).await?;
+    Ok(gap.fill(read, run))
+}
+
+/// Returns the end of the bytes of a reader's `range` in which its first gap is searched.
+fn horizon(read: &Read, range: &Range<u64>) -> u64 {
+    match read.resolved.intent {
+        Intent::Seek => range.end.min(range.start.saturating_add(LOOKAHEAD)),
+        Intent::Range | Intent::Whole => range.end,
     }
-    let searched = if run.can_seek { gap.end.min(run.rest.end) } else { u64::MAX };
-    if start - range.start <= MAX_AHEAD {
-        follow(read, gap, run, memory);
-    } else {
-        fill_ahead(read, gap, run, memory, Purpose::FirstGap);
+}
+
+/// The first missing bytes of a reader's range, with the memory for their transfer. Other readers of this gap wait while it exists.
+pub struct FirstGap {
+    range: Range<u64>,
+    /// The reader's range, up to the end of its first slice.
+    wanted: Range<u64>,
+    memory: Reservation,
+    _alone: OwnedMutexGuard<()>,
+}
+
+impl FirstGap {
+    /// Returns the bytes to request.
+    pub fn range(&self) -> Range<u64> {
+        self.range.clone()
     }
-    Ok(searched)
+
+    /// Whether they extend beyond the reader's range.
+    pub fn is_widened(&self) -> bool {
+        self.range.end > self.wanted.end
+    }
+
+    /// Returns `None` if no byte is missing, or if there is no memory. Without memory, the reader relays the rest when it arrives.
+    pub(in crate::read) async fn find(read: &Read, wanted: Range<u64>, may_widen: bool) -> Option<Self> {
+        let horizon = horizon(read, &wanted);
+        let mut start = first_missing(read, wanted.start..horizon).await;
+        let alone = loop {
+            if start >= horizon {
+                return None;
+            }
+            let alone = read.download.lock_request(start).await;
+            // Another reader may have requested the gap meanwhile.
+            match first_missing(read, start..horizon).await {
+                missing if missing == start => break alone,
+                missing => start = missing,
+            }
+        };
+        let range = if may_widen && let Some(end) = widened_end(read, start).await {
+            start..end
+        } else {
+            first_request(read, start..wanted.end).await
+        };
+        let memory = reserve_transfer(read.content.budget(), &(start..range.end.max(wanted.end)))?;
+        Some(Self { range, wanted, memory, _alone: alone })
+    }
+
+    /// Begins the gap's transfer. Returns the byte from which later gaps are to be searched.
+    fn fill(self, read: &Arc<Read>, run: Run) -> u64 {
+        let Self { mut range, wanted, memory, _alone } = self;
+        if !run.can_seek {
+            // Without range requests, each later gap would download all earlier bytes again. So this response fills all gaps.
+            range.end = range.end.max(wanted.end);
+        }
+        let searched = if run.can_seek { range.end.min(run.rest.end) } else { u64::MAX };
+        if range.start - wanted.start <= MAX_AHEAD {
+            follow(read, range, run, memory);
+        } else {
+            fill_ahead(read, range, run, memory, Purpose::FirstGap);
+        }
+        searched
+    }
+}
+
+/// Returns the end of a widened request for the gap at `start`. It stays within the slice, the store's room, and the next transfer's start.
+async fn widened_end(read: &Read, start: u64) -> Option<u64> {
+    let end = start.saturating_add(read.content.store().room_ahead()).min(read.object().length);
+    let slice = read.first_slice(start..end);
+    let limit = read.download.plan().before_next_transfer(slice, None).end;
+    let missed = MissedRange { wanted: read.resolved.range.clone(), first_missing: start, limit };
+    read.content.objects().widened_end(read.preferred_object(), &missed).await
 }
 
 /// Returns the bytes to request for the gap at the start of `rest`: only that gap, or all the rest.

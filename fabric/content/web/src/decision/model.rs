@@ -178,6 +178,11 @@ impl Node {
             && let Plan::Revalidate(mut probe) = plan(request, &cached)
         {
             let selection = &cached.selection;
+            if may_probe_gap(request, &cached) {
+                let bytes = &self.objects[&selection.record.object.name];
+                let start = selection.range.clone().find(|position| !bytes.contains_key(position)).unwrap();
+                probe = Probe::Gap((start..selection.range.end).into());
+            }
             loop {
                 let response = origin.respond(user, &probe.request(request, &selection.record).1);
                 let verdict = judge(request, &cached, probe, response.0, &response.1);

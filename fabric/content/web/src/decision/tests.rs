@@ -116,6 +116,51 @@ fn the_plan_depends_on_the_cached_bytes_and_the_service() {
 }
 
 #[test]
+fn the_request_for_a_gap_is_the_probe_if_the_range_may_change_and_the_gap_is_needed_now() {
+    use Coverage::*;
+    let seek = ("range", "bytes=5-");
+    let cases: &[(Fields, Coverage, bool)] = &[
+        (&[], Start, true),
+        (&[RANGE, ALICE], Later, true),
+        (&[RANGE], Complete, false),
+        (&[seek], Start, false),
+        (&[seek], Later, true),
+        (&[seek, ALICE], Start, true),
+        (&[seek, SIGNED], Start, false),
+        (&[RANGE, ("x-amz-te", "append-md5")], Nothing, false),
+        (&[("if-none-match", TAG.1)], Start, false),
+        (&[("x-amz-checksum-mode", "ENABLED")], Start, false),
+    ];
+    let record = Arc::new(record(&request("", "/a", &[]), &[]));
+    for (client, coverage, expected) in cases {
+        let request = request("", "/a", client);
+        let cached =
+            Cached { selection: select(&request, &record).unwrap(), ..cached(&request, &[], *coverage) };
+        assert_eq!(may_probe_gap(&request, &cached), *expected, "{client:?} {coverage:?}");
+    }
+    let (_, headers) = Probe::Gap((7..10).into()).request(&request("", "/a", &[RANGE, ALICE]), &record);
+    assert_eq!(headers, self::headers(&[("range", "bytes=7-9"), ALICE]));
+}
+
+#[test]
+fn only_a_range_whose_successor_would_be_a_hit_is_widened() {
+    let signed_host = ("authorization", "AWS4-HMAC-SHA256 Credential=a/b, SignedHeaders=host, Signature=1");
+    let cases: &[(Fields, bool, bool)] = &[
+        (&[RANGE, ALICE], true, true),
+        (&[RANGE, ALICE], false, false),
+        (&[ALICE], true, false),
+        (&[("range", "bytes=5-"), ALICE], true, false),
+        (&[RANGE, SIGNED], true, false),
+        (&[RANGE, signed_host], true, false),
+    ];
+    for (client, has_permit, expected) in cases {
+        let request = request("", "/a", client);
+        let cached = Cached { has_permit: *has_permit, ..cached(&request, &[], Coverage::Nothing) };
+        assert_eq!(may_widen(&request, &cached), *expected, "{client:?} {has_permit}");
+    }
+}
+
+#[test]
 fn max_age_counts_only_if_it_is_turned_on_and_the_content_is_public() {
     let (reload, immutable) = (("cache-control", "max-age=0"), ("cache-control", "max-age=60, immutable"));
     let cases: &[(bool, Fields, Fields, u64, bool)] = &[

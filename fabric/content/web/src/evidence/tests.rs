@@ -59,6 +59,27 @@ fn a_revalidation_grants_only_the_same_version() {
 }
 
 #[test]
+fn a_gap_grants_only_if_the_origin_has_answered_its_request() {
+    let peer = Sender::Peer { freshness: None };
+    for (sender, outcome, tag, expected) in [
+        (Sender::Origin, "other; hit", TAG, "grant permit grace"),
+        (Sender::Origin, "other; hit", ("etag", "\"b\""), "revoke"),
+        (peer, "smartswitch; fwd=partial; stored", TAG, "grant permit"),
+        (peer, "smartswitch; hit, smartswitch; fwd=partial; stored", TAG, ""),
+        (Sender::PeerByName, "smartswitch; fwd=partial; stored", TAG, ""),
+    ] {
+        let request = request("", "/a", &[ALICE]);
+        let cached = cached(&request, &[], Coverage::Start);
+        let range = ("content-range", "bytes 5-9/3000000");
+        let headers = headers(&[tag, range, ("content-length", "5"), ("cache-status", outcome)]);
+        let response = evidence(206, &headers, sender);
+        let verdict = judge(&request, &cached, Probe::Gap((5..10).into()), response.status, &headers);
+        let effects = learn(&request, Occasion::Revalidation(&cached, &verdict), response);
+        assert_eq!(summary(&effects), expected, "{sender:?} {outcome} {tag:?}");
+    }
+}
+
+#[test]
 fn the_hit_of_a_peer_begins_no_period() {
     let peer = Sender::Peer { freshness: None };
     for (sender, outcome, expected) in [

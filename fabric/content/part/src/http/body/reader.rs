@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
-use fabric_content::read::{self, Intent, ReadError, Resolved};
+use fabric_content::read::{self, FirstGap, Intent, ReadError, Resolved};
 use fabric_content::{FetchedFrom, Object};
 use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
@@ -18,6 +19,7 @@ use super::source::RangeFetcher;
 use crate::http::access::Permission;
 use crate::http::cache::Cache;
 use crate::http::locator::CachedRanges;
+use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::Fetched;
 use crate::http::request::ClientRequest;
 use crate::http::{delivery, slices};
@@ -28,7 +30,8 @@ pub(crate) struct BodyReader {
 }
 
 impl BodyReader {
-    fn new(
+    /// Returns a reader whose client gets the bytes only through [`Self::release`]. `verified` is as in [`CachedRanges`].
+    pub(crate) fn new(
         cache: &Arc<Cache>,
         request: &Arc<ClientRequest>,
         selection: &Selection,
@@ -83,8 +86,36 @@ impl BodyReader {
         let may_fetch = !request.caller.is_only_if_cached() && record.body.validator != Validator::Weak;
         let mut reader = Self::new(cache, request, selection, verified.clone(), may_fetch);
         reader.secure(ranges.may_have_gaps()).await?;
-        let (from, first) = Box::pin(reader.engine.next()).await?;
-        Ok((from, reader.body(Some(delivery::deliver(request, from, first)))))
+        let (from, first) = reader.first_bytes().await?;
+        Ok((from, reader.body(Some(first))))
+    }
+
+    async fn first_bytes(&mut self) -> Result<(FetchedFrom, Bytes), ReadError> {
+        let (from, first) = Box::pin(self.engine.next()).await?;
+        Ok((from, delivery::deliver(&self.source.request, from, first)))
+    }
+
+    /// Returns the [first gap](read::Reader::first_gap) of the range.
+    pub(crate) async fn first_gap(&mut self, may_widen: bool) -> Option<FirstGap> {
+        self.engine.first_gap(may_widen).await
+    }
+
+    /// Sends the `headers` of a probe for `gap` to a peer or the origin.
+    pub(crate) async fn probe(
+        &mut self,
+        gap: &FirstGap,
+        headers: &HeaderMap,
+    ) -> Result<Fetched, UpstreamError> {
+        Box::pin(self.source.probe(gap.range(), headers)).await
+    }
+
+    /// Starts to cache the response to a [probe](Self::probe). Returns `false` if it does not have the gap's bytes of the selected version.
+    pub(crate) fn fill(&mut self, gap: FirstGap, fetched: Fetched) -> bool {
+        let start = gap.range().start;
+        let Some(sent) = self.source.bytes_around(&fetched, start) else { return false };
+        let honors_range = fetched.response.status() == StatusCode::PARTIAL_CONTENT;
+        self.engine.fill(gap, self.source.run_from(fetched, sent, start, honors_range));
+        true
     }
 
     /// Starts to cache `fetched`, whose body must cover the range of `selection`. The client gets the bytes only through [`Self::release`].
@@ -100,16 +131,22 @@ impl BodyReader {
         reader
     }
 
-    /// Returns the client's body from a reader that [`Self::follow`] created.
-    /// `has_gaps` is `true` if the upstream response lacks some of the selected bytes, as when a peer sends only a stripe or a slice.
+    /// Returns the client's body from a reader that follows an upstream response, and the source of its first bytes.
+    /// `has_gaps` is `true` if that response lacks some of the selected bytes, as when a peer sends only a stripe or a slice.
+    /// `from` is `None` unless it has the first ones. They are then read before the status line is sent.
     pub(crate) async fn release(
         mut self,
         permission: &Permission,
         has_gaps: bool,
-    ) -> Result<Body, ReadError> {
+        from: Option<FetchedFrom>,
+    ) -> Result<(FetchedFrom, Body), ReadError> {
         debug_assert_eq!(permission.selection().record.object, self.source.selection.record.object);
         self.secure(has_gaps).await?;
-        Ok(self.body(None))
+        if let Some(from) = from {
+            return Ok((from, self.body(None)));
+        }
+        let (from, first) = self.first_bytes().await?;
+        Ok((from, self.body(Some(first))))
     }
 
     /// Requests the missing bytes before the status line is sent, so that a failure can still change the status.

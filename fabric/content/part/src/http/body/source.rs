@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use fabric_content::parallel::ConnectionLimit;
 use fabric_content::read::{self, PartError, Parts, ReadError, Retention, Run, Upstream};
-use fabric_content::sources::{Attempt, AttemptError, OriginBudget, Remedy, Sources};
+use fabric_content::sources::{Attempt, AttemptError, Need, OriginBudget, Remedy, Retries, Sources};
 use fabric_content::{Fault, OriginError};
 use fabric_web::decision::{self, Selection};
 use fabric_web::evidence::Occasion;
@@ -18,6 +18,7 @@ use headers::HeaderMapExt as _;
 
 use crate::http::cache::Cache;
 use crate::http::caller::{ByName, Role};
+use crate::http::message::error::UpstreamError;
 use crate::http::message::feed::Feed;
 use crate::http::message::fetched::Fetched;
 use crate::http::request::ClientRequest;
@@ -135,27 +136,42 @@ impl RangeFetcher {
             narrows = false;
             fetched = self.send(&http.headers, &attempt).await?;
         }
-        let status = fetched.response.status();
-        let is_cached = fetched.facts.cached_end.is_none_or(|end| range.start < end);
-        let Some(sent) = self.bytes_in(&fetched).filter(|sent| is_cached && sent.contains(&range.start))
-        else {
+        let Some(sent) = self.bytes_around(&fetched, range.start) else {
             return Err(self.reject(fetched, &attempt).await);
         };
-        let mut run = self.run(fetched, sent);
-        run.seek(range.start);
-        run.can_seek &= is_whole_stripe || narrows && status == StatusCode::PARTIAL_CONTENT;
-        Ok(run)
+        let honors_range = narrows && fetched.response.status() == StatusCode::PARTIAL_CONTENT;
+        Ok(self.run_from(fetched, sent, range.start, is_whole_stripe || honors_range))
     }
 
-    /// Requests more bytes of the selected version. The request names that version, so that a peer can serve it without revalidating.
-    async fn send(&self, headers: &HeaderMap, attempt: &Attempt) -> Result<Fetched, AttemptError<ReadError>> {
-        let by_name = ByName::Version(self.selection.record.body.version());
-        let outgoing = OutgoingRequest {
-            headers,
-            by_name,
-            is_continuation: true,
-            ..OutgoingRequest::unchanged(&self.request, Role::Client)
+    /// Sends the `headers` of a probe for `gap` to the nearest source that has this version.
+    /// This is the first request for its client, so the origin's response or error is final, as it is with direct access.
+    pub(super) async fn probe(&self, gap: Range<u64>, headers: &HeaderMap) -> Result<Fetched, UpstreamError> {
+        let outgoing = self.outgoing(headers);
+        let start = gap.start;
+        let send = |attempt: Attempt| async move {
+            let peer = attempt.node();
+            let fetched = self.cache.upstream.send_attempt(outgoing, attempt).await?;
+            if let Some(node) = peer
+                && fetched.response.status().is_success()
+                && self.bytes_around(&fetched, start).is_none()
+            {
+                let error = UpstreamError::Peer { node, error: "it does not have the gap".into() };
+                return Err(AttemptError { error, remedy: Remedy::FailOver(Fault::Lacking) });
+            }
+            Ok(fetched)
         };
+        self.sources(start).open(Need::Range(gap), &mut Retries::only_failover(), None, send).await
+    }
+
+    /// Returns a request for more bytes of the selected version. It names that version, so that a peer can serve it without revalidating.
+    fn outgoing<'a>(&'a self, headers: &'a HeaderMap) -> OutgoingRequest<'a> {
+        let by_name = ByName::Version(self.selection.record.body.version());
+        OutgoingRequest { headers, by_name, ..OutgoingRequest::unchanged(&self.request, Role::Client) }
+    }
+
+    /// Continues the download at the source of one attempt.
+    async fn send(&self, headers: &HeaderMap, attempt: &Attempt) -> Result<Fetched, AttemptError<ReadError>> {
+        let outgoing = OutgoingRequest { is_continuation: true, ..self.outgoing(headers) };
         let sent = self.cache.upstream.send_attempt(outgoing, attempt.clone()).await;
         sent.map_err(|AttemptError { error, remedy }| AttemptError {
             error: OriginError::Unavailable(error.to_string()).into(),
@@ -208,6 +224,20 @@ impl RangeFetcher {
     fn bytes_in(&self, fetched: &Fetched) -> Option<Range<u64>> {
         let part = Part::of(fetched.response.status(), fetched.response.headers()).ok()?;
         (part.body == self.selection.record.body).then_some(part.range)
+    }
+
+    /// Like [`Self::bytes_in`], but returns `None` unless the body has the byte at `position`.
+    pub(super) fn bytes_around(&self, fetched: &Fetched, position: u64) -> Option<Range<u64>> {
+        let is_cached = fetched.facts.cached_end.is_none_or(|end| position < end);
+        self.bytes_in(fetched).filter(|sent| is_cached && sent.contains(&position))
+    }
+
+    /// Like [`Self::run`], but skips the bytes before `start`. `can_seek` is `false` if the sender has not taken a changed `Range`.
+    pub(super) fn run_from(&self, fetched: Fetched, sent: Range<u64>, start: u64, can_seek: bool) -> Run {
+        let mut run = self.run(fetched, sent);
+        run.seek(start);
+        run.can_seek &= can_seek;
+        run
     }
 
     /// Turns a response whose body has the byte range `rest` into a [`Run`] for the read engine.

@@ -11,7 +11,7 @@ use fabric_content::read::reserve_transfer;
 use fabric_web::decision::{self, Coverage};
 use fabric_web::outcome::{self, CACHE_STATUS};
 use fabric_web::proof::{self, Proof};
-use fabric_web::{Part, Record};
+use fabric_web::{Outcome, Part, Record};
 
 use super::fetch::Fetch;
 use super::respond::ArrivingBody;
@@ -90,5 +90,5 @@ pub(super) async fn candidate(
         cache.records.insert_in(Some(keep), http, &record, request.began).await;
     }
     let entry = cache.access.entry(request, selection, coverage.into());
-    Some(Candidate { entry, arriving: Some((Box::new(body), fetch.reason)) })
+    Some(Candidate { entry, arriving: Some((Box::new(body), Outcome::Miss(fetch.reason))) })
 }

@@ -33,7 +33,8 @@ pub(super) fn detached_probes(cache: &Arc<Cache>, request: &Arc<ClientRequest>, 
     let cache = Arc::clone(cache);
     let request = Arc::clone(request);
     let cached = cached.clone();
-    Box::pin(async move { send_probes(&cache, &request, &cached).await })
+    let probe = decision::probe(&request.http, &cached.selection);
+    Box::pin(async move { send_probes(&cache, &request, &cached, probe).await })
 }
 
 /// Queues a background revalidation for a record that was served stale without asking the origin.

@@ -55,8 +55,9 @@ pub(super) enum Source {
 /// A response body that is still arriving from a peer or the origin, and is cached as it arrives.
 pub(super) struct ArrivingBody {
     pub(super) reader: BodyReader,
-    pub(super) from: FetchedFrom,
-    /// Whether the peer sends only a part of the selected bytes, such as a stripe or a slice. The rest must come from other sources.
+    /// The sender, or `None` if it sends a gap, so that the first bytes may come from the cache.
+    pub(super) from: Option<FetchedFrom>,
+    /// Whether only a part of the selected bytes arrives, such as a stripe, a slice or a gap. The rest must come from other sources.
     pub(super) is_incomplete: bool,
     /// The `Cache-Status` values from the peer, if it sends the body by name. They are added to this node's response.
     pub(super) cache_status: Vec<HeaderValue>,
@@ -73,7 +74,7 @@ impl ArrivingBody {
     ) -> Self {
         cache.access.note_download(request, &selection.record);
         Self {
-            from: fetched.from,
+            from: Some(fetched.from),
             is_incomplete: slices::is_incomplete(request, &fetched),
             cache_status: Vec::new(),
             reader: BodyReader::follow(cache, request, selection, fetched, memory),
@@ -102,7 +103,8 @@ pub(super) async fn serve(cache: &Arc<Cache>, request: &Arc<ClientRequest>, serv
         Source::Arriving(body) => {
             let ArrivingBody { reader, from, is_incomplete, cache_status } = *body;
             cache_status.into_iter().for_each(|member| _ = headers.append(CACHE_STATUS, member));
-            Box::pin(reader.release(&permission, is_incomplete)).await.map(|body| (Some(from), body))
+            let released = Box::pin(reader.release(&permission, is_incomplete, from)).await;
+            released.map(|(from, body)| (Some(from), body))
         }
     };
     let (from, body) = match read {

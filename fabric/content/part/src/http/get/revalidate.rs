@@ -18,6 +18,7 @@ use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::Fetched;
 use crate::http::message::response::discard;
 use crate::http::request::ClientRequest;
+use crate::http::slices;
 
 /// Maximum time that a range request waits for the same client's concurrent revalidation of the same URL, in order to use its permit.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,8 +26,8 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// An entry for which a request has no permission yet.
 pub(super) struct Candidate {
     pub(super) entry: CacheEntry,
-    /// The body that a peer is sending by name, if any, and the reason that is reported for the miss.
-    pub(super) arriving: Option<(Box<ArrivingBody>, Reason)>,
+    /// The bytes that are arriving for this request, if any, and the outcome that is reported: a body by name, or the first gap.
+    pub(super) arriving: Option<(Box<ArrivingBody>, Outcome)>,
 }
 
 impl From<CacheEntry> for Candidate {
@@ -36,13 +37,28 @@ impl From<CacheEntry> for Candidate {
 }
 
 impl Candidate {
-    /// Returns [`Phase::Check`], unless too few of the bytes are cached.
+    /// Returns [`Phase::Check`], unless too few of the bytes are cached. A miss that may be widened goes to [`Phase::FetchGap`].
     pub(super) fn check_or_miss(self, request: &ClientRequest) -> Phase {
         if decision::is_usable(&request.http, &self.entry.cached) {
             Phase::Check(self)
+        } else if self.may_widen(request) {
+            Phase::FetchGap(self)
         } else {
             Phase::Lock(Miss::NotCached)
         }
+    }
+
+    fn may_fetch_gap(&self, request: &ClientRequest) -> bool {
+        self.arriving.is_none()
+            && !request.caller.is_only_if_cached()
+            && decision::may_probe_gap(&request.http, &self.entry.cached)
+    }
+
+    /// Whether the request for the first gap may fetch ahead. In a pool only the owner does so, because other nodes keep no bytes.
+    pub(super) fn may_widen(&self, request: &ClientRequest) -> bool {
+        decision::may_widen(&request.http, &self.entry.cached)
+            && self.may_fetch_gap(request)
+            && !slices::is_owned_elsewhere(request)
     }
 
     /// Prepares a response that the origin has not just confirmed. It has the record's headers, those saved in the client's permit, and `Age`.
@@ -69,7 +85,7 @@ impl Candidate {
     ) -> Serve {
         let (source, outcome) = match self.arriving {
             Some((body, _)) if matches!(outcome, Outcome::Stale(_)) => (Source::Arriving(body), outcome),
-            Some((body, reason)) => (Source::Arriving(body), Outcome::Miss(reason)),
+            Some((body, outcome)) => (Source::Arriving(body), outcome),
             // Evaluate the client's conditional headers against the cached validators, because those are the ones that the response carries.
             None if permission.selection().record.is_known_to(&request.http.headers) => {
                 (Source::Client, outcome)
@@ -82,7 +98,7 @@ impl Candidate {
 
 /// The response that has decided a revalidation. A revalidation may send several requests, called probes, to the origin.
 pub(super) struct Probed {
-    probe: Probe,
+    pub(super) probe: Probe,
     pub(super) verdict: Verdict,
     pub(super) fetched: Fetched,
 }
@@ -99,11 +115,12 @@ pub(super) enum Revalidation {
     Unavailable(Fetched),
 }
 
-/// Returns [`Phase::Serve`] if a [`Proof`] allows a hit, and otherwise [`Phase::Revalidate`].
+/// Returns [`Phase::Serve`] if a [`Proof`] allows a hit, and otherwise [`Phase::FetchGap`] or [`Phase::Revalidate`].
 /// An immutable URL whose TTL has passed is a hit only if it can be revalidated in the background.
 pub(super) async fn check(cache: &Arc<Cache>, request: &Arc<ClientRequest>, candidate: Candidate) -> Phase {
     let Some(permission) = cache.access.check(request, &candidate.entry.cached).await else {
-        return Phase::Revalidate(candidate);
+        let may_fetch_gap = candidate.may_fetch_gap(request);
+        return if may_fetch_gap { Phase::FetchGap(candidate) } else { Phase::Revalidate(candidate) };
     };
     if permission.proof() == Some(Proof::Immutable)
         && !background::refresh(cache, request, &permission.selection().record)
@@ -145,13 +162,13 @@ pub(super) async fn revalidate(
         });
         Box::pin(repeated).await
     } else {
-        ask_origin(cache, request, cached).await
+        ask_origin(cache, request, cached, decision::probe(http, &cached.selection)).await
     };
     conclude(cache, request, candidate, result).await
 }
 
 /// Returns the phase after a revalidation.
-async fn conclude(
+pub(super) async fn conclude(
     cache: &Cache,
     request: &ClientRequest,
     candidate: Candidate,
@@ -219,12 +236,14 @@ pub(super) async fn ask_origin_in_time(
     }
 }
 
-async fn ask_origin(
+/// Revalidates an entry with the origin, beginning with `probe`.
+pub(super) async fn ask_origin(
     cache: &Cache,
     request: &Arc<ClientRequest>,
     cached: &Cached,
+    probe: Probe,
 ) -> Result<Revalidation, UpstreamError> {
-    let probed = send_probes(cache, request, cached).await?;
+    let probed = send_probes(cache, request, cached, probe).await?;
     Ok(settle(cache, request, cached, probed).await)
 }
 
@@ -233,9 +252,9 @@ pub(super) async fn send_probes(
     cache: &Cache,
     request: &ClientRequest,
     cached: &Cached,
+    mut probe: Probe,
 ) -> Result<Probed, UpstreamError> {
     let http = &request.http;
-    let mut probe = decision::probe(http, &cached.selection);
     loop {
         let (method, headers) = probe.request(http, &cached.selection.record);
         let response = cache.upstream.send(request, method, headers).await?;
@@ -248,7 +267,7 @@ pub(super) async fn send_probes(
 }
 
 /// Applies what the last response of a revalidation proves, and returns the result for the waiting client.
-async fn settle(
+pub(super) async fn settle(
     cache: &Cache,
     request: &Arc<ClientRequest>,
     cached: &Cached,

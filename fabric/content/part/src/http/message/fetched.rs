@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use fabric_content::sources::Attempt;
@@ -10,6 +11,8 @@ use fabric_content::{FetchedFrom, Stripe};
 use fabric_web::evidence::{Evidence, Sender};
 use fabric_web::{Freshness, Record};
 use naming::NodeId;
+
+use super::response::respond;
 
 /// A response that one node sends to another.
 pub(crate) struct PeerResponse {
@@ -107,9 +110,17 @@ impl Fetched {
         }
     }
 
+    /// Returns a copy of this response with an empty body.
+    pub(crate) fn without_body(&self) -> Self {
+        let response = respond(self.response.status(), self.response.headers().clone(), Body::empty());
+        Self { response, from: self.from, facts: self.facts.clone(), attempt: None }
+    }
+
     fn sender(&self) -> Sender {
         if self.from == FetchedFrom::Origin {
             Sender::Origin
+        } else if self.facts.is_by_name() {
+            Sender::PeerByName
         } else {
             Sender::Peer { freshness: self.facts.freshness }
         }

@@ -42,7 +42,7 @@ impl Fleet {
         self.request_with(node, method, path, headers).await
     }
 
-    /// Like [`Self::request`], with any headers.
+    /// Like [`Self::request`], with any headers. Their credentials replace the valid token.
     pub(super) async fn request_with(
         &self,
         node: usize,
@@ -53,7 +53,7 @@ impl Fleet {
         let file = self.server.file(path);
         self.client_requests.update(|count| count + 1);
         headers.insert(REQUEST_ID, self.client_requests.get().into());
-        if file.is_private {
+        if file.is_private && !headers.contains_key(header::AUTHORIZATION) {
             headers.insert(header::AUTHORIZATION, self.server.token());
         }
         let direct = file.reply(&method, &headers);

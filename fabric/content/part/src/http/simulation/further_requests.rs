@@ -90,7 +90,7 @@ fn a_reader_leaves_a_hanging_request_for_a_gap_whose_token_has_expired() {
     with_trees(async |fleet, _| {
         fleet.download(0, 0..100_000).await;
         fleet.server.set_script(|request| {
-            if request.number == 1 { Behavior::Delay(60 * SECOND) } else { Behavior::Send }
+            if request.number == 0 { Behavior::Delay(60 * SECOND) } else { Behavior::Send }
         });
         let second = async {
             sleep(SECOND).await;
