@@ -1,6 +1,6 @@
 //! The chunks in memory.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use naming::{Name, NameRef};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
 use crate::ordered::{SharedName, from, to_name};
-use crate::policy::{Key, Ranking, Use};
+use crate::policy::{Key, KeyMap, Ranking, Use};
 use crate::{Chunk, Stored};
 
 /// The memory that an entry takes beside its name and its content, roughly.
@@ -19,7 +19,7 @@ const SHARDS: usize = 32;
 const PAGE: usize = 1024;
 
 /// Two names with the same key replace each other.
-type Shard = HashMap<Key, (SharedName, Chunk)>;
+type Shard = KeyMap<(SharedName, Chunk)>;
 
 pub(crate) struct Memory {
     shards: [RwLock<Shard>; SHARDS],

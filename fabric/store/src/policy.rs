@@ -14,7 +14,7 @@ mod rotation;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use history::{History, Key, Use};
+pub(crate) use history::{History, Key, KeyMap, Use};
 pub(crate) use ranking::Ranking;
 pub(crate) use rotation::{Item, Rotation};
 

@@ -1,5 +1,6 @@
 //! The last use of chunks, also of evicted ones, in a table that grows with their number up to a limit.
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,6 +34,9 @@ pub(super) type Tick = u64;
 /// The hash of a chunk's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Key(pub(crate) u64);
+
+/// A table by [`Key`]. A key is a secret hash already, so the table needs no strong hash function of its own.
+pub(crate) type KeyMap<T> = HashMap<Key, T, foldhash::fast::FixedState>;
 
 impl Key {
     pub(crate) fn of(name: NameRef<'_>) -> Self {

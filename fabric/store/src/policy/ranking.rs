@@ -1,9 +1,9 @@
 //! The order in which chunks leave the memory.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use super::history::Tick;
-use super::{HOT_PERCENT, Key, PASSING_PERCENT, Use};
+use super::{HOT_PERCENT, Key, KeyMap, PASSING_PERCENT, Use};
 
 /// The least room for passing chunks, up to a quarter of a small memory. Each reader has some chunks fetched ahead.
 const MIN_PASSING: u64 = 64 << 20;
@@ -31,13 +31,13 @@ struct Queue {
 
 pub(crate) struct Ranking {
     capacity: u64,
-    entries: HashMap<Key, Entry>,
+    entries: KeyMap<Entry>,
     queues: [Queue; 3],
 }
 
 impl Ranking {
     pub(crate) fn new(capacity: u64) -> Self {
-        Self { capacity, entries: HashMap::new(), queues: Default::default() }
+        Self { capacity, entries: KeyMap::default(), queues: Default::default() }
     }
 
     /// Adds a chunk, and returns the chunks that leave for it. A chunk that is larger than the memory leaves itself.

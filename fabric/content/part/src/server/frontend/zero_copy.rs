@@ -113,15 +113,13 @@ impl ZeroCopy {
 
     /// Copies the start of `slices` to the socket, and returns its length. With `has_more`, it waits there for the next write.
     fn poll_copy(
-        &mut self,
+        &self,
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
         has_more: bool,
     ) -> Poll<io::Result<usize>> {
-        if !has_more {
-            return Pin::new(&mut self.tcp).poll_write_vectored(context, slices);
-        }
-        let flags = MsgFlags::MSG_NOSIGNAL | MsgFlags::from_bits_retain(MSG_MORE);
+        let flags = MsgFlags::MSG_NOSIGNAL | MsgFlags::from_bits_retain(if has_more { MSG_MORE } else { 0 });
+        // tokio would call `writev`, which is dearer because it passes the kernel's layer for files.
         let send = || Ok(sendmsg::<()>(self.tcp.as_raw_fd(), slices, &[], flags, None)?);
         loop {
             ready!(self.tcp.poll_write_ready(context))?;
