@@ -62,7 +62,7 @@ impl PartialEq for Chunk {
 /// A range of a chunk on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Excerpt {
-    /// The bytes of the range.
+    /// The bytes of the range. They hold on to the buffer of the read, which may be far longer, so copy them to keep them.
     pub bytes: Bytes,
     /// The length of the whole chunk.
     pub chunk_len: usize,

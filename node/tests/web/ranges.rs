@@ -219,3 +219,17 @@ fn the_origin_is_never_far_ahead_of_a_client_that_seeks() {
         }
     }
 }
+
+#[test]
+fn the_disk_reads_no_whole_chunk_for_the_ends_of_a_long_range() {
+    let mut store = Store::start(16 * MIB);
+    store.read(0, 0..16 * MIB, false);
+    store.nodes.restart(0);
+    let from_disk = || store.nodes[0].status()["content"]["disk_bytes"].as_u64().unwrap() as usize;
+    for range in [MIB / 4..MIB + MIB / 2, 3 * MIB - 1000..9 * MIB + 1000, 10 * MIB..10 * MIB + 700_000] {
+        let before = from_disk();
+        store.read(0, range.clone(), false);
+        let read = from_disk() - before;
+        assert!((range.len()..range.len() + (16 << 10)).contains(&read), "{read} bytes for {range:?}");
+    }
+}

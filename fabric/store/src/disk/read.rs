@@ -73,7 +73,8 @@ impl Disk {
                 return None;
             }
             self.health.note_progress();
-            let bytes = Bytes::copy_from_slice(&bytes[range.start - pages.start..][..range.len()]);
+            let start = (extent.start - read.offset) as usize + range.start - pages.start;
+            let bytes = Bytes::from_owner(read.buffer).slice(start..start + range.len());
             Some(Excerpt { bytes, chunk_len })
         };
         Ok(Plan::new(vec![read], move |mut reads| {
