@@ -11,6 +11,7 @@
 //! |---|---|
 //! | [`rack`] | the rack: hosts, servers, the switch under test, faults |
 //! | `bench` | what benchmarks have in common (feature `bench`) |
+//! | [`browser`] | headless Chromium, for the tests of the page |
 //! | [`config`] | the configuration file of the `smartswitch` program |
 //! | [`crowd`] | many racks with slow uplinks that read the same file at once |
 //! | [`admin`] | what the node's admin server says: health, status, metrics |
@@ -37,6 +38,7 @@
 pub mod admin;
 #[cfg(feature = "bench")]
 pub mod bench;
+pub mod browser;
 pub mod config;
 pub mod crowd;
 pub mod error;

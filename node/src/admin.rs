@@ -7,6 +7,7 @@
 //! | `/healthz/PART` | the same, and 503 while the part starts or waits for something, or after it has ended |
 //! | `/metrics` | Prometheus text |
 //! | `/api/status` | the state of the node and its parts as JSON |
+//! | `/api/status?node=ID` | the same of any node of the fleet, with the right that the client has at this one |
 //! | `/api/fleet` | the [view of all nodes](crate::status::fleet) as JSON |
 //! | `/api/fleet/names` | the name of each node by its id, or `null`, as JSON |
 //! | `/api/config`, `POST /api/config/apply`, `POST /api/config/rollback` | the shared configuration: see `sharing/api.rs` |
@@ -34,6 +35,7 @@ use axum::response::{Html, IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use hyper_util::service::TowerToHyperService;
+use naming::NodeId;
 use node_part::admin::{CHANGE_HEADER, TOKEN_VARIABLE};
 use node_part::http::{Limits, Peer, Server};
 use node_part::listen::{self, ListenError};
@@ -45,7 +47,7 @@ use tower::ServiceExt as _;
 
 use crate::reload::{ReloadError, Reloader};
 use crate::status::PartStatus;
-use crate::status::fleet::gather::Gatherer;
+use crate::status::fleet::gather::{Gatherer, StatusError};
 use crate::upgrade::Upgrader;
 use crate::{config, parts, sharing};
 use hosts::Hosts;
@@ -59,7 +61,9 @@ static SCRIPT: LazyLock<String> = LazyLock::new(|| {
     let frame = [
         include_str!("admin/elements.js"),
         include_str!("admin/traffic.js"),
+        include_str!("admin/upstreams.js"),
         include_str!("admin/fleet.js"),
+        include_str!("admin/node.js"),
         include_str!("admin/page.js"),
     ]
     .concat();
@@ -71,6 +75,9 @@ const PAGE_POLICY: &str =
     "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'";
 /// The format's version is part of its name.
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// The headers of a status and of a view of the fleet.
+const JSON_HEADERS: [(header::HeaderName, &str); 2] =
+    [(header::CACHE_CONTROL, "no-store"), (header::CONTENT_TYPE, "application/json")];
 /// Enough for a few browsers, scrapers and watches.
 const LIMITS: Limits = Limits {
     connections: 256,
@@ -293,8 +300,28 @@ async fn upgrade(State(admin): State<Admin>) -> Response {
     Json(admin.upgrader.upgrade().await).into_response()
 }
 
-async fn status(State(admin): State<Admin>, Extension(right): Extension<Right>) -> Response {
-    ([(header::CACHE_CONTROL, "no-store")], Json(admin.reloader.registry.status(right))).into_response()
+#[derive(serde::Deserialize)]
+struct StatusQuery {
+    node: Option<String>,
+}
+
+async fn status(
+    State(admin): State<Admin>,
+    Extension(right): Extension<Right>,
+    Query(query): Query<StatusQuery>,
+) -> Response {
+    let Some(node) = query.node else {
+        return (JSON_HEADERS, Json(admin.reloader.registry.status(right))).into_response();
+    };
+    let status = match node.parse::<NodeId>() {
+        Ok(node) => admin.gatherer.status_of(node, &admin.reloader, right).await,
+        Err(_) => Err(StatusError::Unknown),
+    };
+    match status {
+        Ok(json) => (JSON_HEADERS, json).into_response(),
+        Err(error @ StatusError::Unknown) => (StatusCode::NOT_FOUND, format!("{error}\n")).into_response(),
+        Err(error) => (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response(),
+    }
 }
 
 async fn node_names(State(admin): State<Admin>) -> Response {
@@ -302,9 +329,8 @@ async fn node_names(State(admin): State<Admin>) -> Response {
 }
 
 async fn fleet(State(admin): State<Admin>, Extension(right): Extension<Right>) -> Response {
-    let headers = [(header::CACHE_CONTROL, "no-store"), (header::CONTENT_TYPE, "application/json")];
     match admin.gatherer.view(admin.reloader, right).await {
-        Ok(json) => (headers, json).into_response(),
+        Ok(json) => (JSON_HEADERS, json).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
 }

@@ -253,7 +253,13 @@ impl Registry {
         status.set("node", &node);
         status.set("buffers", &memory::status(&self.budget));
         status.set("parts", &Vec::from_iter(self.describe().into_iter().map(|part| part.redacted(right))));
-        status.set("traffic", &self.report().traffic);
+        let Report { traffic, mut upstreams, .. } = self.report();
+        upstreams
+            .iter_mut()
+            .flat_map(|upstream| &mut upstream.problem)
+            .for_each(|text| right.redact_message(text));
+        status.set("traffic", &traffic);
+        status.set("upstreams", &upstreams);
         self.parts().iter().for_each(|part| part.status(&mut status));
         status
     }
@@ -261,7 +267,9 @@ impl Registry {
     /// Returns the node's summary for the view of the fleet.
     pub(crate) fn report(&self) -> Report {
         let problems = |PartStatus { name, troubles, faults, .. }| {
-            troubles.into_iter().chain(faults).map(move |problem| format!("{name}: {problem}"))
+            let part = self.part(&name);
+            let is_own = move |problem: &String| !part.as_ref().is_some_and(|part| part.is_outage(problem));
+            troubles.into_iter().chain(faults).filter(is_own).map(move |problem| format!("{name}: {problem}"))
         };
         let mut report = Report {
             name: self.name.clone(),

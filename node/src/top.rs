@@ -16,7 +16,7 @@ use crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use fabric_switch::status::{PortStatus, WorkerStatus};
 use memcached_part::status::{EmbeddedStatus, PoolStatus, RouteStatus};
 use node_part::admin::Admin;
-use node_part::report::Traffic;
+use node_part::report::{Traffic, Upstream};
 use node_part::terminal::{say, say_lines};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,7 @@ struct Status {
     node: NodeStatus,
     parts: Vec<PartStatus>,
     traffic: BTreeMap<String, Traffic>,
+    upstreams: Vec<Upstream>,
     workers: Vec<WorkerStatus>,
     ports: Vec<PortStatus>,
     stations: u64,
@@ -83,6 +84,7 @@ fn watch(
     let mut shown = (before.clone(), Rates::default(), None);
     let (mut history, mut scroll) = (Vec::new(), Scroll::default());
     let mut next = Instant::now() + interval;
+    let mut last_answer = Instant::now();
     loop {
         let (status, rates, wrong) = &shown;
         terminal.draw(|frame| view::draw(frame, status, rates, wrong.as_deref(), &history, &mut scroll))?;
@@ -102,8 +104,12 @@ fn watch(
                 history.push(rates.requests.round() as u64);
                 shown = (status.clone(), rates, None);
                 before = status;
+                last_answer = Instant::now();
             }
-            Err(error) => shown.2 = Some(error.to_string()),
+            Err(error) => {
+                history.push(0);
+                shown.2 = Some(format!("no answer for {} s: {error}", last_answer.elapsed().as_secs()));
+            }
         }
         next = Instant::now() + interval;
     }

@@ -6,6 +6,7 @@ mod faults;
 mod jobs;
 mod kerberos;
 mod locality;
+mod page;
 mod silence;
 mod upgrade;
 mod web;

@@ -5,6 +5,7 @@ mod cut_off;
 mod history;
 mod memory;
 mod operating;
+mod page;
 mod readers;
 mod reading;
 mod restore;

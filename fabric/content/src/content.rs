@@ -170,11 +170,6 @@ impl Content {
         self.0.counts.in_space(space)
     }
 
-    /// Returns the plain bytes that came from other nodes.
-    pub fn streamed_bytes(&self) -> u64 {
-        self.0.counts.streamed.get()
-    }
-
     /// Returns the counters.
     pub fn counters(&self) -> Counters {
         self.0.counts.snapshot(self.routes().map_or(0, |routes| routes.silent_peers()))

@@ -67,8 +67,6 @@ pub struct FetchedBytes {
 pub(crate) struct Counts {
     /// By the first component of the chunks' names. The parts choose these, so there are few.
     by_space: Mutex<HashMap<Vec<u8>, FetchedBytes>>,
-    /// The share of `nodes_bytes` that came as plain bytes.
-    pub(crate) streamed: Counter,
     /// Its `silent_nodes` stays 0, because the routes count those.
     pub(crate) totals: Totals,
 }
@@ -92,9 +90,6 @@ impl Counts {
     /// Counts plain bytes of a run.
     pub(crate) fn streamed(&self, from: FetchedFrom, bytes: usize) {
         self.count(from, bytes);
-        if matches!(from, FetchedFrom::Node(_)) {
-            add(&self.streamed, bytes);
-        }
     }
 
     /// Counts a received frame of `bytes` bytes. In the traffic report, a frame from another node's folder counts as peer traffic,

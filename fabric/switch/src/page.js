@@ -1,6 +1,6 @@
 // Ports and workers on the admin page. This script follows admin/page.js.
 
-const bits = value => `${short(8 * value)}bit/s`.replace(/(\d)bit/, "$1 bit");
+const bits = value => Number.isNaN(value) ? "–" : `${short(8 * value)}bit/s`.replace(/(\d)bit/, "$1 bit");
 
 function portSection({ ports, stations }, { old, grown }) {
   if (!ports.length) return [];

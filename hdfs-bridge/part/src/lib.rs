@@ -236,6 +236,9 @@ impl HdfsPart {
     }
 }
 
+/// The beginning of the trouble while all NameNodes are down.
+const NO_NAMENODE: &str = "no NameNode answers";
+
 impl Part for HdfsPart {
     fn serves(&self) -> Vec<String> {
         let hdfs = format!("HDFS {} (blocks on {})", self.listen().join(" and "), self.config.data);
@@ -249,7 +252,13 @@ impl Part for HdfsPart {
     }
 
     fn report(&self, report: &mut Report) {
-        report.traffic.insert("hdfs".to_owned(), self.traffic());
+        let cluster = self.upstream();
+        report.traffic.insert("hdfs".to_owned(), cluster.traffic.clone());
+        report.upstreams.push(cluster);
+    }
+
+    fn is_outage(&self, problem: &str) -> bool {
+        problem.starts_with(NO_NAMENODE)
     }
 
     fn metrics(&self, metrics: &mut Metrics) {
@@ -258,7 +267,7 @@ impl Part for HdfsPart {
 
     fn troubles(&self) -> Vec<String> {
         let away = listen::none_accepts(self.config.namenodes.iter().map(|namenode| &*namenode.address));
-        Vec::from_iter(away.map(|why| format!("no NameNode answers: {why}; check `namenodes` in [hdfs]")))
+        Vec::from_iter(away.map(|why| format!("{NO_NAMENODE}: {why}; check `namenodes` in [hdfs]")))
     }
 
     fn routes(self: Arc<Self>) -> Router {

@@ -4,7 +4,6 @@ use std::fmt::Display;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use axum::http::StatusCode;
@@ -73,7 +72,6 @@ impl Record {
     /// Notes that the first bytes are loaded.
     pub(crate) fn note_first_bytes(&mut self) {
         self.has_begun = true;
-        self.part.counts.reads.fetch_add(1, Ordering::Relaxed);
         self.part.counts.waits.observe(self.began.elapsed());
     }
 

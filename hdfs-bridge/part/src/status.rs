@@ -11,7 +11,7 @@ use node_budget::limit;
 use node_part::ending::Endings;
 use node_part::limits::Admission;
 use node_part::metrics::{Histogram, Metrics};
-use node_part::report::Traffic;
+use node_part::report::{Traffic, Upstream};
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
 
@@ -30,8 +30,6 @@ pub(crate) struct Counts {
     pub(crate) lost_namenodes: AtomicU64,
     /// Requests for blocks that were refused.
     pub(crate) refused_requests: AtomicU64,
-    /// Reads of blocks, and of files over WebHDFS.
-    pub(crate) reads: AtomicU64,
     /// All requests for reads, also the refused ones.
     pub(crate) endings: Endings,
     /// The time until a read has its first bytes.
@@ -116,7 +114,6 @@ impl Default for Counts {
             located: AtomicU64::new(0),
             lost_namenodes: AtomicU64::new(0),
             refused_requests: AtomicU64::new(0),
-            reads: AtomicU64::new(0),
             endings: Endings::default(),
             waits: Histogram::default(),
             served_bytes: AtomicU64::new(0),
@@ -158,22 +155,47 @@ impl HdfsPart {
         self.config.namenodes.iter().map(|namenode| namenode.listen.to_string()).collect()
     }
 
+    /// Returns the cluster for the view of the fleet.
+    pub(crate) fn upstream(&self) -> Upstream {
+        let name = self.config.cluster.clone();
+        Upstream { kind: "hdfs".to_owned(), name, traffic: self.traffic(), problem: self.silent_namenodes() }
+    }
+
+    /// Names the NameNodes that do not answer, with a remedy.
+    fn silent_namenodes(&self) -> Option<String> {
+        let namenodes = self.config.namenodes.iter().enumerate();
+        let silent = Vec::from_iter(namenodes.filter_map(|(index, namenode)| {
+            Some(format!("{} ({})", namenode.address, self.faults.of_namenode(index)?))
+        }));
+        if silent.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "HDFS cluster {} has {} of {} NameNodes down: {}; start them, or check `namenodes` in [hdfs] and the network to them",
+            self.config.cluster,
+            silent.len(),
+            self.config.namenodes.len(),
+            silent.join(", ")
+        ))
+    }
+
     /// A client whose request is refused reads from a DataNode, so that is a bypass.
-    pub(crate) fn traffic(&self) -> Traffic {
+    fn traffic(&self) -> Traffic {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let refused = read(&self.counts.refused_requests);
         let bypassed =
             Bypass::ALL.map(|reason| (reason.name(), read(&self.counts.bypassed[reason as usize])));
         let bypasses = bypassed.into_iter().chain([("refused", refused)]).filter(|&(_, count)| count > 0);
         Traffic {
-            requests: read(&self.counts.reads) + refused,
+            waits: self.counts.waits.waits(),
+            fetched_bytes: read(&self.data_nodes.bytes),
             served_bytes: read(&self.counts.served_bytes),
             peer_bytes: self.content.fetched_bytes("hdfs").nodes,
             origin_bytes: read(&self.data_nodes.bytes),
             bypasses: bypasses
                 .map(|(name, count)| (format!("hdfs-{}", name.replace('_', "-")), count))
                 .collect(),
-            ..Traffic::default()
+            ..self.counts.endings.traffic()
         }
     }
 

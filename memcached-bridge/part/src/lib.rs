@@ -302,9 +302,11 @@ impl Part for Memcached {
             !(setting.aspect.starts_with(SERVER_ASPECTS) && self.discovery.is_spreading(&setting.name))
         }));
         let embedded = self.embedded.as_ref().map(|embedded| embedded.describe());
-        report.traffic.extend(
-            status::traffic(&self.pools(), embedded).map(|traffic| ("memcached".to_owned(), traffic)),
-        );
+        status::report(self.pools(), embedded, report);
+    }
+
+    fn is_outage(&self, problem: &str) -> bool {
+        problem.contains(status::OUTAGE)
     }
 
     fn metrics(&self, metrics: &mut Metrics) {

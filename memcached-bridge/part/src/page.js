@@ -1,10 +1,5 @@
 // Pools, routes and the built-in server on the admin page. This script follows admin/page.js.
 
-function time(us) {
-  if (us < 999.5) return `${us.toFixed(0)} µs`;
-  return `${(us / 1000).toFixed(us < 9950 ? 1 : 0)} ms`;
-}
-
 /** The time in microseconds within which `share` of the requests were answered, as `smartswitch top` has it; null without requests. */
 function quantile(ends, requests, share) {
   const wanted = share * sum(requests);
@@ -38,7 +33,7 @@ function poolTiles(status) {
   const up = servers.filter(server => server.alive).length;
   return [
     tile("Hot-key cache", bytes(of("bytes")), `of ${bytes(of("capacity"))}, ${short(of("entries"))} values`, { part: share(of("bytes"), of("capacity")) }),
-    tile("Servers up", `${up} of ${servers.length}`, status.pools.length > 1 ? `in ${status.pools.length} pools` : "in one pool", { alarm: up < servers.length }),
+    tile("Servers up", drawing.isStale ? "unknown" : `${up} of ${servers.length}`, status.pools.length > 1 ? `in ${status.pools.length} pools` : "in one pool", { alarm: up < servers.length }),
   ];
 }
 
@@ -71,24 +66,25 @@ function poolSection(pool, { old, grown }) {
   const then = old && old.pools.find(other => other.name === pool.name);
   const most = Math.max(1, ...pool.hot_keys.map(hot => hot.reads_per_second));
   const all = sum(pool.servers.map(server => server.requests));
+  const hasMacs = pool.servers.some(server => server.mac);
   const servers = pool.servers.map(server => {
     const was = then && then.servers.find(other => other.name === server.name);
     const down = `down: ${server.down || "no answer"}${server.ejected ? "; ejected, others have its keys" : ""}`;
     const [p50, p99] = quantiles(pool.latency.ends_us, server.latency, was && was.latency);
-    return [server.name, mark(server.alive, "up", down), node("code", {}, server.mac), p50, p99, meter(share(server.requests, all)),
+    return [wrapped(server.name), node("span", { class: "name" }, mark(server.alive, "up", down)), ...hasMacs ? [node("code", {}, server.mac)] : [], p50, p99, meter(share(server.requests, all)),
       short(grown(server.requests, was && was.requests)), short(server.requests)];
   });
   const hot = pool.hot_keys.map(({ key, reads_per_second: reads, server_share: forwarded }) =>
-    [node("div", { class: "key", title: key }, node("code", {}, key)), meter(reads / most), short(reads), percent(forwarded, 1)]);
+    [node("div", { class: "key", title: key }, node("code", {}, key)), meter(reads / most), short(drawing.isStale ? NaN : reads), percent(forwarded, 1)]);
   const counted = Object.entries(pool.counters).filter(([, count]) => count > 0)
     .map(([name, count]) => [node("code", isLoss(name) ? { class: "bad" } : {}, name), short(grown(count, then && then.counters[name])), short(count)]);
   return [
     node("h2", {}, `Pool ${pool.name}`, node("span", { class: "soft" }, [pool.vip, origin(pool), latency(pool, then)].filter(part => part).join(", "))),
     node("div", { class: "pair" },
       node("div", { class: "column" },
-        table("Servers", ["Server", "State", "~MAC", "~#p50", "~#p99", "~=Share", "#Requests/s", "#Requests"], servers),
-        table("Counters", ["Counter", "#Per second", "#Since the start"], counted)),
-      hot.length ? table("Hot keys", ["Key", "=", "#Reads/s", "#To the server"], hot) : null),
+        table("Servers", ["Server", "State", ...hasMacs ? ["~MAC"] : [], "~#p50", "~#p99", "~=Share", "#Req/s", "#Requests"], servers),
+        table("Counters", ["Counter", "#Per second", "#Total"], counted)),
+      hot.length ? table("Hot keys", ["Key", "~=", "#Reads/s", "#To the server"], hot) : null),
   ];
 }
 

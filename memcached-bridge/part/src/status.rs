@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 use memcached_bridge::hot;
 use memcached_server::store::disk::DiskUsage;
 use node_part::metrics::Metrics;
-use node_part::report::Traffic;
+use node_part::report::{Report, Traffic, Upstream};
 use serde::{Deserialize, Serialize};
 
 /// Hot keys that are shown of a pool.
 const SHOWN_HOT_KEYS: usize = 16;
+/// Maximum number of servers that the note about a pool names.
+const MAX_NAMED_SERVERS: usize = 3;
+/// Occurs in the trouble of a pool whose servers are all down. The Ansible role looks for it too.
+pub(crate) const OUTAGE: &str = "reaches none of its servers";
 
 /// A pool, on the packet path, over TCP, or both.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -38,6 +42,9 @@ pub struct PoolStatus {
     /// The rate of the reads of all keys in that time. It lacks the hits of eBPF programs, so only this node's notes use it.
     #[serde(skip)]
     pub reads_per_second: f64,
+    /// What its clients have sent and got. The status has that under `upstreams`.
+    #[serde(skip)]
+    pub traffic: Traffic,
 }
 
 /// A list of servers that the node follows.
@@ -180,22 +187,25 @@ pub struct EmbeddedStatus {
     pub commands: BTreeMap<String, u64>,
 }
 
-/// Returns the traffic of all pools and of the built-in server, if the node has any of them.
-pub(crate) fn traffic(pools: &[PoolStatus], embedded: Option<EmbeddedStatus>) -> Option<Traffic> {
+/// Adds each pool that has servers, and the sum of all pools and the built-in server as the service `memcached`.
+pub(crate) fn report(pools: Vec<PoolStatus>, embedded: Option<EmbeddedStatus>, report: &mut Report) {
     if pools.is_empty() && embedded.is_none() {
-        return None;
+        return;
     }
-    let hits: u64 = pools.iter().filter_map(|pool| pool.counters.get("hits")).sum();
-    let sent: u64 = pools.iter().flat_map(|pool| &pool.servers).map(|server| server.requests).sum();
-    let shared: u64 = pools.iter().filter_map(|pool| pool.counters.get("gets_shared")).sum();
-    let forwarded = sent + shared;
-    let embedded = embedded.unwrap_or_default();
-    Some(Traffic {
-        requests: hits + forwarded + embedded.commands.values().sum::<u64>(),
-        lookups: hits + forwarded + embedded.hits + embedded.misses,
-        hits: hits + embedded.hits,
-        ..Traffic::default()
-    })
+    let EmbeddedStatus { commands, hits, misses, .. } = embedded.unwrap_or_default();
+    let mut sum =
+        Traffic { requests: commands.values().sum(), lookups: hits + misses, hits, ..Traffic::default() };
+    for pool in pools.into_iter().filter(|pool| !pool.servers.is_empty()) {
+        sum.add(&pool.traffic);
+        let problem = pool.note();
+        report.upstreams.push(Upstream {
+            kind: "pool".to_owned(),
+            name: pool.name,
+            traffic: pool.traffic,
+            problem,
+        });
+    }
+    report.traffic.insert("memcached".to_owned(), sum);
 }
 
 /// Puts the parts of each pool together: over TCP, and on the packet path.
@@ -254,16 +264,22 @@ impl PoolStatus {
         if self.servers.is_empty() || self.servers.iter().any(|server| server.alive) {
             return None;
         }
-        Some(format!("pool {} reaches none of its servers; check them, and this host's network", self.name))
+        Some(format!("pool {} {OUTAGE}; check them, and this host's network", self.name))
     }
 
     /// Returns a line about the servers that are down, if there are any.
     pub(crate) fn note(&self) -> Option<String> {
         // A list that has not come yet stands among the servers, with its source as the address.
         let source = self.list.as_ref().map(|list| &list.source);
-        let mut down = self.servers.iter().filter(|server| !server.alive && Some(&server.address) != source);
-        let first = down.next()?;
-        let why = first.down.as_deref().unwrap_or("does not answer probes");
+        let down = Vec::from_iter(
+            self.servers.iter().filter(|server| !server.alive && Some(&server.address) != source),
+        );
+        let first = down.first()?;
+        let describe = |server: &&ServerStatus| {
+            format!("{} ({})", server.name, server.down.as_deref().unwrap_or("does not answer probes"))
+        };
+        let named = Vec::from_iter(down.iter().take(MAX_NAMED_SERVERS).map(describe)).join(", ");
+        let lead = if down.len() > MAX_NAMED_SERVERS { ", such as" } else { ":" };
         // Only the servers of the packet path have a MAC address.
         let remedy = if first.mac.is_empty() {
             "start them, or check the network to them"
@@ -271,11 +287,10 @@ impl PoolStatus {
             "start them with UDP, check any `mac` of theirs, and check that they have the pool's `vip`"
         };
         Some(format!(
-            "pool {} has {} of {} servers down, such as {} ({why}); {remedy}",
+            "pool {} has {} of {} servers down{lead} {named}; {remedy}",
             self.name,
-            1 + down.count(),
+            down.len(),
             self.servers.len(),
-            first.name
         ))
     }
 
@@ -295,6 +310,7 @@ impl PoolStatus {
         let vips = [std::mem::take(&mut self.vip), other.vip];
         self.vip = vips.into_iter().filter(|vip| !vip.is_empty()).collect::<Vec<_>>().join(", ");
         self.connections += other.connections;
+        self.traffic.add(&other.traffic);
         self.reads_per_second += other.reads_per_second;
         for server in other.servers {
             match self.servers.iter_mut().find(|known| known.name == server.name) {

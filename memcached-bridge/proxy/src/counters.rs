@@ -11,6 +11,12 @@ fabric_dataplane::counters! {
         clients_opened,
         /// Client connections closed.
         clients_closed,
+        /// Requests as clients sent them, without `version`, `quit` and no-ops. A multi-key get counts once, for the pool of its last key.
+        client_requests,
+        /// Client requests that failed wholly or in part, even after any failover.
+        client_failures,
+        /// Keys that clients read, and that the hot-key cache did not answer.
+        uncached_keys,
         /// Bytes received from clients.
         bytes_from_clients,
         /// Bytes received from servers.

@@ -459,6 +459,7 @@ impl Proxy {
             local_pool.adopt_ring();
             self.caches.tick(pool, local_pool, now);
             local_pool.counters.misses_on_error = self.clients.context.misses_on_error[pool];
+            local_pool.counters.client_failures = self.clients.context.failures[pool];
             local_pool.view.counters.publish(&local_pool.counters);
         }
         self.routes.settle_doubts(&mut self.servers);

@@ -76,6 +76,7 @@ impl Proxy {
         for (account, pool) in (0..).map_while(Account::of_pool).zip(&mut self.servers.pools) {
             for (verb, hits) in offers.take_hits(account) {
                 pool.counters.hits += hits;
+                pool.counters.client_requests += hits;
                 pool.view.requests.add(verb, Outcome::Cached, hits);
             }
         }

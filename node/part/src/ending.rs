@@ -5,6 +5,7 @@ use std::time::Duration;
 use node_budget::Counter;
 
 use crate::metrics::Metrics;
+use crate::report::Traffic;
 
 /// A client that leaves in the middle of a response has given up if it has waited this long for the next bytes.
 pub const GIVE_UP_WAIT: Duration = Duration::from_secs(1);
@@ -51,6 +52,13 @@ impl Endings {
     /// Counts a request.
     pub fn add(&self, ending: Ending) {
         self.0[ending as usize].add(1);
+    }
+
+    /// Returns the number of requests, and of those that failed.
+    pub fn traffic(&self) -> Traffic {
+        let count = |ending: Ending| self.0[ending as usize].get();
+        let failures = [Ending::ServerError, Ending::Cut, Ending::GaveUp].map(count).iter().sum();
+        Traffic { requests: Ending::ALL.map(count).iter().sum(), failures, ..Traffic::default() }
     }
 
     /// Adds the counter `name` to `metrics`, with the further label `result`. Each ending has a series, also at 0.

@@ -96,7 +96,7 @@ pub trait Part: Send + Sync {
     /// Adds the part's counters and gauges.
     fn metrics(&self, metrics: &mut Metrics);
 
-    /// Adds the part's traffic and transfers to the node's summary, which the page and `status --all` show. Must not block.
+    /// Adds the part's traffic, upstreams and transfers to the node's summary, which the page and `status --all` show. Must not block.
     fn report(&self, _report: &mut Report) {}
 
     /// Describes the part's resources for people, one line for each, such as the fill of a disk. `status` shows the lines.
@@ -113,6 +113,12 @@ pub trait Part: Send + Sync {
     /// Like [`faults`](Self::faults), but for those that no process of the node can cause, such as a firewall's rule. An upgrade ignores them.
     fn external_faults(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Returns whether one of the part's troubles or faults only tells of an [upstream](report::Upstream) that fails. The view of the
+    /// fleet shows that once for the upstream, and counts the node as healthy. Must not block.
+    fn is_outage(&self, _problem: &str) -> bool {
+        false
     }
 
     /// Names what works, but worse than it could, each with a remedy. `status` shows the notes, and the node still counts as healthy.

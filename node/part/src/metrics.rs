@@ -5,7 +5,7 @@ mod histogram;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-pub use histogram::{Buckets, Histogram};
+pub use histogram::{Buckets, Histogram, WAIT_BOUNDS};
 
 /// What a metric does over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,9 @@
-//! A node's summary of itself for the view of the fleet: its health, its traffic, and its transfers under way.
+//! A node's summary of itself for the view of the fleet: its health, its traffic, its upstreams, and its transfers under way.
 //!
 //! Nodes send it to each other as JSON. Unknown fields are ignored and missing ones are zero, so later versions can add fields. Every
 //! text and list has a limit, which the sender and the receiver both apply.
+
+mod traffic;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,10 +11,14 @@ use std::collections::BTreeMap;
 use naming::Digest;
 use serde::{Deserialize, Serialize};
 
+pub use traffic::{Traffic, Waits};
+
 /// The most bytes of an encoded report. A report within the limits below always fits.
-pub const MAX_BYTES: usize = MAX_BASE_BYTES + MAX_SETTINGS_BYTES;
-/// Maximum size of a report without settings.
-const MAX_BASE_BYTES: usize = 64 << 10;
+pub const MAX_BYTES: usize = MAX_BASE_BYTES + MAX_LIST_BYTES;
+/// Maximum size of a report without settings and upstreams.
+const MAX_BASE_BYTES: usize = 32 << 10;
+/// Maximum size of the settings and the upstreams together, as JSON. The upstreams get what the settings leave.
+const MAX_LIST_BYTES: usize = MAX_SETTINGS_BYTES + (32 << 10);
 /// The most bytes of a text, and of the name of a service or a reason.
 const MAX_TEXT_BYTES: usize = 200;
 const MAX_KEY_BYTES: usize = 24;
@@ -36,10 +42,14 @@ pub struct Report {
     pub version: String,
     /// Milliseconds since the start. Counters count from there.
     pub uptime_ms: u64,
-    /// The troubles and faults of all parts.
+    /// The troubles and faults of all parts, without the outages of upstreams.
     pub problems: Vec<String>,
     /// The traffic of each service, such as `files` or `kafka`.
     pub traffic: BTreeMap<String, Traffic>,
+    /// The origins, pools and clusters that the node uses.
+    pub upstreams: Vec<Upstream>,
+    /// Whether some upstreams did not fit into the report.
+    pub omits_upstreams: bool,
     /// The objects that the node is downloading.
     pub transfers: Vec<Transfer>,
     /// The digests of the settings that other nodes should have too.
@@ -67,13 +77,9 @@ impl SharedConfig {
     const MAX_OVERRIDE_BYTES: usize = 1024;
 
     fn bounded(mut self) -> Self {
-        let mut bytes = 0;
-        let first_beyond = self.overrides.iter().position(|key| {
-            bytes += serde_json::json!(key).to_string().len() + 1;
-            bytes > Self::MAX_OVERRIDE_BYTES
-        });
-        if let Some(index) = first_beyond {
-            self.overrides.truncate(index);
+        let all = self.overrides.len();
+        truncate(&mut self.overrides, Self::MAX_OVERRIDE_BYTES);
+        if self.overrides.len() < all {
             self.overrides.push("…".to_owned());
         }
         self
@@ -103,35 +109,36 @@ impl Setting {
     }
 
     /// Keeps as many settings as fit into a report: those of pools first, and those of origins last.
-    fn bounded(mut settings: Vec<Self>) -> Vec<Self> {
+    /// Returns their size as JSON.
+    fn truncate(settings: &mut Vec<Self>) -> usize {
         settings.sort_by_key(|setting| (setting.kind != "pool", setting.kind == "origin"));
-        let mut bytes = 0;
-        settings.retain(|setting| {
-            bytes += serde_json::to_vec(setting).unwrap_or_default().len() + 1;
-            bytes <= MAX_SETTINGS_BYTES
-        });
-        settings
+        truncate(settings, MAX_SETTINGS_BYTES)
     }
 }
 
-/// The counters of one service. A service that caches bytes counts bytes, and one that caches keys counts lookups.
+/// An origin, a pool, an HDFS cluster or a Kafka cluster, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Traffic {
-    /// Requests of clients.
-    pub requests: u64,
-    /// Keys that clients looked up or sent on to a server.
-    pub lookups: u64,
-    /// The lookups that the node answered itself.
-    pub hits: u64,
-    /// Bytes that clients got.
-    pub served_bytes: u64,
-    /// Bytes that were fetched from other nodes.
-    pub peer_bytes: u64,
-    /// Bytes that were fetched from origins: servers, folders, DataNodes or brokers.
-    pub origin_bytes: u64,
-    /// Requests that bypassed the cache, by reason.
-    pub bypasses: BTreeMap<String, u64>,
+pub struct Upstream {
+    /// `origin`, `pool`, `hdfs`, `kafka`, or `server` for an intercepted server that is down.
+    pub kind: String,
+    /// Its name. Nodes that use the same upstream report the same kind and name.
+    pub name: String,
+    /// What the node's clients have requested from it, and what they got.
+    pub traffic: Traffic,
+    /// The reason why the node cannot use all of it now, with a remedy. That is no problem of the node.
+    pub problem: Option<String>,
+}
+
+impl Upstream {
+    fn bounded(self) -> Self {
+        Self {
+            kind: shorten(&self.kind, MAX_KEY_BYTES),
+            name: shorten(&self.name, MAX_TEXT_BYTES),
+            traffic: bounded_traffic(self.traffic),
+            problem: self.problem.map(|problem| shorten(&problem, MAX_PROBLEM_BYTES)),
+        }
+    }
 }
 
 /// One node's download of one object.
@@ -168,14 +175,17 @@ impl Report {
 
     /// Cuts all texts and lists to their limits.
     pub fn bounded(self) -> Self {
-        let Self { name, version, uptime_ms, problems, traffic, mut transfers, settings, config, .. } = self;
-        let (all_settings, settings) = (settings.len(), Setting::bounded(settings));
+        let Self { name, version, uptime_ms, problems, traffic, mut transfers, mut settings, config, .. } =
+            self;
+        let all_settings = settings.len();
+        let settings_bytes = Setting::truncate(&mut settings);
+        let all_upstreams = self.upstreams.len();
+        let mut upstreams = Vec::from_iter(self.upstreams.into_iter().map(Upstream::bounded));
+        upstreams.sort_by_key(|upstream| (upstream.problem.is_none(), Reverse(upstream.traffic.requests)));
+        truncate(&mut upstreams, MAX_LIST_BYTES - settings_bytes);
         let text = |text: String| shorten(&text, MAX_TEXT_BYTES);
-        let service = |(name, traffic): (String, Traffic)| {
-            let reasons = traffic.bypasses.iter().take(MAX_REASONS);
-            let bypasses = reasons.map(|(reason, count)| (shorten(reason, MAX_KEY_BYTES), *count)).collect();
-            (shorten(&name, MAX_KEY_BYTES), Traffic { bypasses, ..traffic })
-        };
+        let service =
+            |(name, traffic): (String, Traffic)| (shorten(&name, MAX_KEY_BYTES), bounded_traffic(traffic));
         let transfer = |transfer: &Transfer| Transfer { label: text(transfer.label.clone()), ..*transfer };
         transfers.sort_by_key(|transfer| (Reverse(transfer.length), transfer.id));
         Self {
@@ -189,6 +199,8 @@ impl Report {
                 .collect(),
             omits_settings: self.omits_settings || settings.len() < all_settings,
             settings,
+            omits_upstreams: self.omits_upstreams || upstreams.len() < all_upstreams,
+            upstreams,
             traffic: traffic.into_iter().take(MAX_SERVICES).map(service).collect(),
             transfers: transfers.iter().take(MAX_TRANSFERS).map(transfer).collect(),
             config: config.map(SharedConfig::bounded),
@@ -196,30 +208,24 @@ impl Report {
     }
 }
 
-impl Traffic {
-    /// Adds the counters of another node or service.
-    pub fn add(&mut self, other: &Self) {
-        let add = |sum: &mut u64, more| *sum = sum.saturating_add(more);
-        add(&mut self.requests, other.requests);
-        add(&mut self.lookups, other.lookups);
-        add(&mut self.hits, other.hits);
-        add(&mut self.served_bytes, other.served_bytes);
-        add(&mut self.peer_bytes, other.peer_bytes);
-        add(&mut self.origin_bytes, other.origin_bytes);
-        for (reason, count) in &other.bypasses {
-            add(self.bypasses.entry(reason.clone()).or_default(), *count);
+fn bounded_traffic(traffic: Traffic) -> Traffic {
+    let reasons = traffic.bypasses.iter().take(MAX_REASONS);
+    let bypasses = reasons.map(|(reason, count)| (shorten(reason, MAX_KEY_BYTES), *count)).collect();
+    Traffic { bypasses, ..traffic }
+}
+
+/// Keeps the first items that take at most `max_bytes` as JSON. Returns their size.
+fn truncate(items: &mut Vec<impl Serialize>, max_bytes: usize) -> usize {
+    let mut bytes = 0;
+    for (index, item) in items.iter().enumerate() {
+        let with_item = bytes + serde_json::to_vec(item).unwrap_or_default().len() + 1;
+        if with_item > max_bytes {
+            items.truncate(index);
+            break;
         }
+        bytes = with_item;
     }
-
-    /// Returns the bytes that clients got beyond those that origins sent.
-    pub fn spared_bytes(&self) -> u64 {
-        self.served_bytes.saturating_sub(self.origin_bytes)
-    }
-
-    /// Returns the bytes that clients got beyond all that were fetched.
-    pub fn cache_bytes(&self) -> u64 {
-        self.spared_bytes().saturating_sub(self.peer_bytes)
-    }
+    bytes
 }
 
 /// Returns a text that takes at most `max` bytes in JSON. It ends with an ellipsis if it was cut.
@@ -251,6 +257,9 @@ mod tests {
         let max = u64::MAX;
         let traffic = Traffic {
             requests: max,
+            failures: max,
+            fetched_bytes: max,
+            waits: Waits { counts: [max; _], sum_us: max },
             lookups: max,
             hits: max,
             served_bytes: max,
@@ -259,7 +268,15 @@ mod tests {
             bypasses: (0..40).map(|number| (text(number), max)).collect(),
         };
         let transfer = |length| Transfer { label: text(0), length, sources: [max; 2], ..Transfer::default() };
+        let upstream = |number| Upstream {
+            kind: text(0),
+            name: text(number),
+            traffic: traffic.clone(),
+            problem: (number == 999).then(|| text(0)),
+        };
         let report = Report {
+            upstreams: (0..1000).map(upstream).collect(),
+            omits_upstreams: false,
             name: text(0),
             version: "é".repeat(300),
             uptime_ms: max,
@@ -279,8 +296,12 @@ mod tests {
         let received = Report::decode(&serde_json::to_vec(&report).unwrap()).unwrap();
         assert_eq!(received, Report::decode(&encoded).unwrap(), "the receiver applies the limits, too");
         assert_eq!((received.transfers.len(), received.transfers[0].length), (MAX_TRANSFERS, 39));
-        assert!(received.omits_settings);
-        assert!(Report { settings: Vec::new(), ..report }.encode().len() <= MAX_BASE_BYTES);
+        assert!(received.omits_settings && received.omits_upstreams);
+        assert!(received.upstreams[0].problem.is_some(), "an upstream that fails is kept");
+        assert_eq!(MAX_BYTES, 448 << 10, "nodes of all releases accept this size");
+        assert!(
+            Report { settings: Vec::new(), upstreams: Vec::new(), ..report }.encode().len() <= MAX_BASE_BYTES
+        );
     }
 
     #[test]

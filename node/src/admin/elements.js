@@ -1,5 +1,5 @@
 // Numbers and elements for all scripts of the page. Text only ever becomes text nodes, because keys and names come from outside.
-// The admin server joins this file, traffic.js, fleet.js, page.js and the scripts of the parts, in that order.
+// The admin server joins this file, traffic.js, upstreams.js, fleet.js, node.js, page.js and the scripts of the parts, in that order.
 // biome-ignore-all lint/correctness/noUnusedVariables: the scripts that follow use them
 "use strict";
 
@@ -53,6 +53,9 @@ const copy = (fresh, old) => {
   return old;
 };
 
+/** Whether the view that is being drawn has had no answer lately. Its rates are then unknown (NaN), and its states are in the past tense. */
+const drawing = { isStale: false };
+
 // Numbers as people read them.
 
 /** @type {(values: number[]) => number} */
@@ -66,6 +69,7 @@ const plural = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
 
 /** @param {number} value */
 function short(value) {
+  if (Number.isNaN(value)) return "–";
   for (const [unit, size] of Object.entries({ T: 1e12, G: 1e9, M: 1e6, k: 1e3 })) {
     if (value >= 10 * size || (value >= size && unit !== "k")) return `${(value / size).toFixed(1)} ${unit}`;
   }
@@ -74,11 +78,26 @@ function short(value) {
 
 /** @param {number} value */
 function bytes(value) {
+  if (Number.isNaN(value)) return "–";
   for (const [unit, size] of Object.entries({ PiB: 2 ** 50, TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10 })) {
     if (value >= size) return `${(value / size).toFixed(1)} ${unit}`;
   }
   return `${Math.round(value)} B`;
 }
+
+/** Formats a time in microseconds. @param {number} us */
+function time(us) {
+  if (Number.isNaN(us)) return "–";
+  if (us < 999.5) return `${us.toFixed(0)} µs`;
+  return us < 999_500 ? `${(us / 1e3).toFixed(us < 9950 ? 1 : 0)} ms` : `${(us / 1e6).toFixed(1)} s`;
+}
+
+/** Formats a rate. @type {(text: string) => string} */
+const perSecond = text => text === "–" ? text : `${text}${/\d$|[kMGT]$/.test(text) ? " " : ""}/s`;
+/** Keeps a number and its unit on one line. @type {(text: string) => string} */
+const unbroken = text => text.replaceAll(" ", "\u00a0");
+/** Returns a state, in the past tense if it is old. @type {(state: string) => string} */
+const tense = state => drawing.isStale ? `was ${state}` : state;
 
 /** @param {number} seconds */
 function duration(seconds) {
@@ -100,7 +119,27 @@ const bar = (part, kind = "") => {
 /** @type {(part: number) => Node} */
 const meter = part => node("div", { class: "meter" }, bar(part));
 /** @type {(good: boolean, yes: string, no: string) => Node} */
-const mark = (good, yes, no) => node("span", { class: good ? "good" : "bad" }, `● ${good ? yes : no}`);
+const mark = (good, yes, no) => node("span", { class: good ? "good" : "bad" }, `● ${tense(good ? yes : no)}`);
+/** Returns a message as a paragraph. What it has between backticks becomes code. @type {(text: string, kind?: string) => Node} */
+const prose = (text, kind = "") => node("p", { class: `prose ${kind}` },
+  ...text.split(/`([^`]+)`/).map((piece, index) => index % 2 ? node("code", {}, piece) : piece));
+/** Returns a name that wraps if it is long, because similar names differ at their ends. @type {(text: string, kind?: string) => Node} */
+const wrapped = (text, kind = "") => node("span", { class: `name ${kind}` }, text);
+/** Returns a group of cards that keeps its place. @type {(id: string, ...children: Child[]) => Node} */
+const block = (id, ...children) => node("div", { id, class: "column" }, ...children);
+
+/** The ids of the buttons that the viewer has toggled. @type {Set<string>} */
+const toggled = new Set();
+
+/** Returns the first items of a list, and a button for the others. @type {<T>(id: string, items: T[], limit: number, noun: string) => [T[], Child]} */
+const firstOf = (id, items, limit, noun) => {
+  if (items.length <= limit) return [items, null];
+  return [toggled.has(id) ? items : items.slice(0, limit), moreButton(id, plural(items.length, noun))];
+};
+
+/** @type {(id: string, all: string) => Node} */
+const moreButton = (id, all) =>
+  node("button", { id, class: "more", "aria-expanded": `${toggled.has(id)}` }, toggled.has(id) ? "Show fewer" : `Show all ${all}`);
 
 /** @type {(title: string, value: string, note: string, options?: {part?: number, alarm?: boolean}) => Node} */
 const tile = (title, value, note, { part, alarm } = {}) =>
@@ -113,6 +152,7 @@ const card = (title, aside, ...content) =>
 
 /**
  * Returns a table. Heads that begin with `#` are of numbers, with `~` of what narrow screens leave out, with `=` of bars.
+ * A row with one cell spans all columns.
  * @param {string[]} heads
  * @param {Child[][]} rows
  * @param {(row: number) => Record<string, string>} attributesOf
@@ -121,7 +161,8 @@ function grid(heads, rows, attributesOf = () => ({})) {
   const kinds = Object.entries({ "#": "number", "~": "wide", "=": "share" });
   const texts = heads.map(head => head.replace(/^[#~=]*/, ""));
   const classes = heads.map(head => kinds.filter(([sign]) => head.match(/^[#~=]*/)?.[0].includes(sign)).map(([, kind]) => kind).join(" "));
-  const cells = (/** @type {string} */ tag, /** @type {Child[]} */ row) => row.map((value, column) => node(tag, { class: classes[column] }, value));
+  const cells = (/** @type {string} */ tag, /** @type {Child[]} */ row) => row.map((value, column) =>
+    node(tag, row.length > 1 ? { class: classes[column] } : { colspan: heads.length }, value));
   return node("table", {}, node("thead", {}, node("tr", {}, ...cells("th", texts))),
     node("tbody", {}, ...rows.map((row, index) => node("tr", attributesOf(index), ...cells("td", row)))));
 }

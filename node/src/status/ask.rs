@@ -8,12 +8,12 @@ use node_part::admin::{AdminOption, say};
 use node_part::report::Traffic;
 use serde::{Deserialize, Serialize};
 
-use super::fleet::{Fleet, Member, text};
+use super::fleet::{Fleet, text};
 use super::{NodeStatus, PartStatus};
 
 const DETAILS: &str = "\
 Exits with 1 if a part waits for something, or has a fault such as a failed disk. With --all, it also does so if a node is down or \
-silent, or disagrees with others about a pool.
+silent, or disagrees with others about a pool, but not for an origin, a server or a cluster that fails.
 
 Manual: docs/operations.md#when-a-part-has-trouble";
 
@@ -24,13 +24,13 @@ pub struct StatusOptions {
     #[command(flatten)]
     admin: AdminOption,
     /// Print JSON: {"node": {...}, "parts": [{"name", "runs", "serves", "troubles", "faults"}]}. With --all:
-    /// {"node", "nodes", "zones", "traffic", "transfers", "notes"}.
+    /// {"node", "nodes", "zones", "traffic", "upstreams", "transfers", "notes"}.
     #[arg(long)]
     json: bool,
-    /// Show all nodes by zone, with their health, version and traffic, and the transfers under way.
+    /// Show all nodes, origins, pools and clusters, with their health and traffic, and the transfers under way.
     #[arg(long)]
     all: bool,
-    /// With --all: list only the nodes whose id, name, rack, health or version contains this text.
+    /// With --all: list only the nodes, origins, pools and transfers that contain this text.
     #[arg(long, value_name = "TEXT", requires = "all", conflicts_with = "json")]
     find: Option<String>,
 }
@@ -75,14 +75,17 @@ pub fn status(options: &StatusOptions) -> Result<(), Box<dyn Error>> {
 
 fn status_of_all(options: &StatusOptions) -> Result<(), Box<dyn Error>> {
     let fleet: Fleet = options.admin.client().get("/api/fleet", &[])?;
-    let is_wanted = |node: &&Member| options.find.as_ref().is_none_or(|find| text::matches(node, find));
-    let nodes: Vec<&Member> = fleet.nodes.iter().filter(is_wanted).collect();
+    let nodes = text::find_nodes(&fleet, options.find.as_deref().unwrap_or_default());
     let lines = match &options.find {
-        Some(find) if nodes.is_empty() => return Err(format!("no node matches `{find}`").into()),
-        Some(_) => text::nodes(&nodes),
+        Some(find) => text::search(&fleet, find),
         None if options.json => vec![serde_json::to_string(&fleet)?],
         None => text::summary(&fleet),
     };
+    if let Some(find) = &options.find
+        && lines.is_empty()
+    {
+        return Err(format!("no node matches `{find}`, and no origin, pool or transfer").into());
+    }
     lines.iter().for_each(|line| say(format_args!("{line}")));
     match nodes.iter().filter(|node| node.health.is_unwell()).count() {
         0 => Ok(()),

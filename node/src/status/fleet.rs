@@ -4,15 +4,19 @@
 //! |---|---|
 //! | `gather` | asks all nodes over QUIC, and answers their calls |
 //! | `agreement` | finds the nodes whose pools, routes or origins differ |
+//! | `downtimes` | lets the downtime of a node advance while the directory has no leader |
 //! | [`tree`] | joins the transfers of all nodes into distribution trees |
+//! | [`upstreams`] | joins the origins, pools and clusters of all nodes |
 //! | `text` | the view for a terminal |
 
 mod agreement;
+mod downtimes;
 pub(crate) mod gather;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;
 pub mod tree;
+pub mod upstreams;
 
 use std::collections::BTreeMap;
 
@@ -24,6 +28,7 @@ use node_part::right::Right;
 use serde::{Deserialize, Serialize};
 
 use tree::Tree;
+use upstreams::SharedUpstream;
 
 /// The result of asking one node.
 #[derive(Clone, Debug)]
@@ -68,6 +73,9 @@ pub struct Fleet {
     pub zones: Vec<Zone>,
     /// The traffic of each service, summed over the nodes that have reported.
     pub traffic: BTreeMap<String, Traffic>,
+    /// The origins, pools and clusters: those that fail first, then the busiest.
+    #[serde(default)]
+    pub upstreams: Vec<SharedUpstream>,
     /// The transfers under way that have the most readers.
     pub transfers: Vec<Tree>,
     /// The differences between nodes that may be intended, and the nodes that were compared only in part.
@@ -121,11 +129,16 @@ pub struct Zone {
 impl Fleet {
     /// Makes the view from the answers that the node `this` has gathered.
     pub fn new(this: NodeId, mut answers: Vec<(NodeId, Rack, Answer)>) -> Self {
-        let notes = agreement::compare(&mut answers);
-        let transfers = tree::join(answers.iter().filter_map(|(node, _, answer)| match answer {
-            Answer::Report(report) => Some((*node, &report.transfers[..])),
+        let mut notes = agreement::compare(&mut answers);
+        let reports = answers.iter().filter_map(|(node, _, answer)| match answer {
+            Answer::Report(report) => Some((*node, report)),
             _ => None,
-        }));
+        });
+        let transfers = tree::join(reports.clone().map(|(node, report)| (node, &report.transfers[..])));
+        if reports.clone().any(|(_, report)| report.omits_upstreams) {
+            notes.push("some nodes have too many origins and pools to report the least busy ones; the metrics have all".to_owned());
+        }
+        let upstreams = upstreams::join(reports);
         let mut nodes: Vec<Member> = answers.into_iter().map(Member::new).collect();
         nodes.sort_by_cached_key(|node| (node.health, node.rack.clone(), node.id.clone()));
         let (mut zones, mut traffic) = (BTreeMap::<&str, Zone>::new(), BTreeMap::<String, Traffic>::new());
@@ -141,12 +154,15 @@ impl Fleet {
         }
         let mut zones: Vec<Zone> = zones.into_values().collect();
         zones.sort_by_key(|zone| std::cmp::Reverse(zone.unwell));
-        Self { node: this.to_string(), nodes, zones, traffic, transfers, notes }
+        Self { node: this.to_string(), nodes, zones, traffic, upstreams, transfers, notes }
     }
 
     /// Returns the view as a client with this right sees it.
     pub fn redacted(mut self, right: Right) -> Self {
         for problem in self.nodes.iter_mut().flat_map(|node| &mut node.problems) {
+            right.redact_message(problem);
+        }
+        for problem in self.upstreams.iter_mut().flat_map(|upstream| &mut upstream.problem) {
             right.redact_message(problem);
         }
         self.transfers.iter_mut().for_each(|tree| right.redact_name(&mut tree.label));
@@ -192,6 +208,8 @@ impl Member {
             let start = if is_revoked { "" } else { "start it, or " };
             let remedy = format!("{start}run `smartswitch directory remove-node {}`", self.id);
             *problem += &format!("; it has been down for {}: {remedy}", age(seconds));
+        } else if self.health == Health::Silent && !is_revoked {
+            *problem += "; check that it runs, and that UDP reaches its [fabric] address";
         }
     }
 

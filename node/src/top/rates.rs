@@ -16,11 +16,15 @@ pub(super) struct Rates {
     pub(super) seconds: f64,
     /// Requests of all services.
     pub(super) requests: f64,
-    /// Requests by service, such as `files` or `kafka`. memcached has its rates by pool and by command instead.
+    /// Requests by service, such as `files` or `kafka`.
     pub(super) services: BTreeMap<String, f64>,
-    /// Hit ratio of each service's bytes, from 0 to 1. Services that served nothing are not in it.
+    /// Failed requests by service.
+    pub(super) failures: BTreeMap<String, f64>,
+    /// The mean wait of each service's clients in seconds. Services without a measured wait are not in it.
+    pub(super) wait_seconds: BTreeMap<String, f64>,
+    /// Hit ratio of each service's bytes or keys, from 0 to 1. Services that served nothing are not in it.
     pub(super) service_hit_ratio: BTreeMap<String, f64>,
-    /// Share of each pool's requests that the node answered itself. Pools without a request are not in it.
+    /// Share of each pool's lookups that the node answered itself. Pools without a lookup are not in it.
     pub(super) pool_hit_ratio: BTreeMap<String, f64>,
     /// Share of the embedded server's reads that found their key. `None` without a read.
     pub(super) embedded_hit_ratio: Option<f64>,
@@ -53,8 +57,13 @@ impl Rates {
             |old: Option<u64>, new: u64| new.saturating_sub(old.unwrap_or(0)) as f64 / seconds.max(1e-3);
         let traffic = super::parts::traffic(before, after, seconds.max(1e-3));
         let mut rates = Rates { seconds, traffic, ..Rates::default() };
-        for (service, traffic) in after.traffic.iter().filter(|(service, _)| *service != "memcached") {
+        for (service, traffic) in &after.traffic {
             rates.add_service(service, traffic, before.traffic.get(service), rate);
+        }
+        for pool in after.upstreams.iter().filter(|upstream| upstream.kind == "pool") {
+            let old = before.upstreams.iter().find(|old| old.kind == pool.kind && old.name == pool.name);
+            let ratio = hit_ratio(&pool.traffic, old.map(|old| &old.traffic));
+            rates.pool_hit_ratio.extend(ratio.map(|ratio| (pool.name.clone(), ratio)));
         }
         for port in &after.ports {
             let old = before.ports.iter().find(|old| old.name == port.name);
@@ -72,7 +81,6 @@ impl Rates {
             rates.embedded_hit_ratio = share(hits, hits + misses);
             for (name, count) in &embedded.commands {
                 let per_second = rate(old.and_then(|old| old.commands.get(name).copied()), *count);
-                rates.requests += per_second;
                 rates.commands.insert(name.clone(), per_second);
             }
         }
@@ -89,12 +97,10 @@ impl Rates {
         let requests = rate(old.map(|old| old.requests), traffic.requests);
         self.requests += requests;
         self.services.insert(name.to_owned(), requests);
-        let served = rate(old.map(|old| old.served_bytes), traffic.served_bytes);
-        let fetched = rate(old.map(|old| old.origin_bytes), traffic.origin_bytes);
-        // A node that reads ahead fetches more than it serves.
-        if let Some(ratio) = share((served - fetched).max(0.0), served) {
-            self.service_hit_ratio.insert(name.to_owned(), ratio);
-        }
+        self.failures.insert(name.to_owned(), rate(old.map(|old| old.failures), traffic.failures));
+        let waits = old.map_or_else(|| traffic.waits.clone(), |old| traffic.waits.since(&old.waits));
+        self.wait_seconds.extend(waits.mean().map(|wait| (name.to_owned(), wait.as_secs_f64())));
+        self.service_hit_ratio.extend(hit_ratio(traffic, old).map(|ratio| (name.to_owned(), ratio)));
     }
 
     fn add_pool(
@@ -107,8 +113,6 @@ impl Rates {
             (name.clone(), rate(old.and_then(|old| old.counters.get(name).copied()), *count))
         });
         let counters: BTreeMap<String, f64> = counters.collect();
-        let hits = counters.get("hits").copied().unwrap_or(0.0);
-        let mut requests = hits;
         for server in &pool.servers {
             let histogram = |pool: &PoolStatus, server: &ServerStatus| LatencyStatus {
                 ends_us: pool.latency.ends_us.clone(),
@@ -123,17 +127,22 @@ impl Rates {
                 Latency::between(old.as_ref().map(|(_, latency)| latency), &histogram(pool, server));
             self.server_latency.extend(latency.map(|latency| (name.clone(), latency)));
             let per_second = rate(old.map(|(old, _)| old.requests), server.requests);
-            requests += per_second;
             self.servers.insert(name, per_second);
-        }
-        self.requests += requests;
-        if let Some(ratio) = share(hits, requests) {
-            self.pool_hit_ratio.insert(pool.name.clone(), ratio);
         }
         self.pools.insert(pool.name.clone(), counters);
         let latency = Latency::between(old.map(|old| &old.latency), &pool.latency);
         self.latency.extend(latency.map(|latency| (pool.name.clone(), latency)));
     }
+}
+
+/// Returns the hit ratio of the bytes that clients got since `old`, or else that of the keys that they read.
+fn hit_ratio(traffic: &Traffic, old: Option<&Traffic>) -> Option<f64> {
+    let grown = |of: fn(&Traffic) -> u64| of(traffic).saturating_sub(old.map_or(0, of)) as f64;
+    let served = grown(|traffic| traffic.served_bytes);
+    // HDFS and Kafka read ahead, so they may fetch more than they serve.
+    let hit_bytes = (served - grown(|traffic| traffic.origin_bytes)).max(0.0);
+    share(hit_bytes, served)
+        .or_else(|| share(grown(|traffic| traffic.hits), grown(|traffic| traffic.lookups)))
 }
 
 fn share(part: f64, whole: f64) -> Option<f64> {
@@ -151,6 +160,7 @@ mod tests {
         Status {
             node: NodeStatus { uptime_seconds, ..NodeStatus::default() },
             embedded: Some(EmbeddedStatus { commands, ..EmbeddedStatus::default() }),
+            traffic: [("memcached".to_owned(), Traffic { requests: gets, ..Traffic::default() })].into(),
             ..Status::default()
         }
     }

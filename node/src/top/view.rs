@@ -1,5 +1,7 @@
 //! The view: one screen, from the whole to the parts.
 
+use std::time::Duration;
+
 use memcached_part::status::{EmbeddedStatus, HotKey, LeadStatus, PoolStatus, RouteStatus};
 use node_part::config::ByteSize;
 use ratatui::Frame;
@@ -12,6 +14,7 @@ use super::Status;
 use super::latency::Latency;
 use super::rates::Rates;
 use super::scroll::Scroll;
+use crate::status::fleet::text::wait;
 
 /// Draws the part of the view that `scroll` shows. `wrong` says why the status is not new.
 pub(super) fn draw(
@@ -31,7 +34,10 @@ pub(super) fn draw(
     .areas(frame.area());
     frame.render_widget(Line::from(headline(status)).bold(), head);
 
-    let title = format!(" {} requests/s ", count(rates.requests));
+    let title = match wrong {
+        Some(_) => " no answer; the figures below are old ".to_owned(),
+        None => format!(" {} requests/s ", count(rates.requests)),
+    };
     let newest = &history[history.len().saturating_sub(usize::from(graph.width.saturating_sub(2)))..];
     let graph_widget = Sparkline::default().data(newest).style(Style::new().fg(Color::Cyan));
     frame.render_widget(graph_widget.block(Block::bordered().title(title)), graph);
@@ -69,7 +75,14 @@ pub(super) fn lines(status: &Status, rates: &Rates) -> Vec<String> {
     let mut lines = vec![headline(status), format!("{} requests/s", count(rates.requests))];
     for (service, rate) in &rates.services {
         let hit_ratio = percent(rates.service_hit_ratio.get(service).copied());
-        lines.push(format!("  {service:<20} {:>9}/s, hit ratio {hit_ratio}", count(*rate)));
+        let failures = count(rates.failures.get(service).copied().unwrap_or(0.0));
+        let wait = wait(
+            rates.wait_seconds.get(service).and_then(|seconds| Duration::try_from_secs_f64(*seconds).ok()),
+        );
+        lines.push(format!(
+            "  {service:<20} {:>9}/s, hit ratio {hit_ratio}, {failures} failed/s, wait {wait}",
+            count(*rate)
+        ));
     }
     lines.extend(super::parts::lines(status, &rates.traffic));
     if let Some(embedded) = &status.embedded {
@@ -211,11 +224,7 @@ fn percent(ratio: Option<f64>) -> String {
 
 /// Formats a time in microseconds.
 fn time(us: f64) -> String {
-    match us {
-        ..999.5 => format!("{us:.0} µs"),
-        ..9_950.0 => format!("{:.1} ms", us / 1e3),
-        _ => format!("{:.0} ms", us / 1e3),
-    }
+    wait(Duration::try_from_secs_f64(us / 1e6).ok())
 }
 
 fn count(rate: f64) -> String {
@@ -232,7 +241,7 @@ mod tests {
     use crossterm::event::KeyCode;
     use fabric_switch::status::PortStatus;
     use memcached_part::status::{LatencyStatus, ServerStatus};
-    use node_part::report::Traffic;
+    use node_part::report::{Traffic, Upstream};
 
     fn busy() -> Status {
         let down = Some("connection refused".to_owned());
@@ -306,8 +315,8 @@ mod tests {
         status.node.uptime_seconds = uptime_seconds;
         let files = Traffic { served_bytes: hits + misses, origin_bytes: misses, ..Traffic::default() };
         status.traffic.insert("files".to_owned(), files);
-        status.pools[0].counters.insert("hits".to_owned(), hits);
-        status.pools[0].servers[0].requests = misses;
+        let traffic = Traffic { hits, lookups: hits + misses, ..Traffic::default() };
+        status.upstreams = vec![Upstream { kind: "pool".into(), name: "web".into(), traffic, problem: None }];
         status.embedded = Some(EmbeddedStatus { hits, misses, ..EmbeddedStatus::default() });
         status
     }

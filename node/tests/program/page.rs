@@ -1,22 +1,39 @@
 //! The view of the fleet, in headless Chromium and in `status --all`: with three real nodes, and with 1,000 invented ones.
 
+mod counts;
 mod large;
+mod nodes;
+mod outages;
 mod racks;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use cluster_tests::browser::{Browser, ENTER, TAB};
 use cluster_tests::loopback::free_address;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::browser::Browser;
 use crate::support::{Node, agent, assert_has, wait};
 use racks::{MIB, Racks, fleet_of};
 
-/// WebDriver's codes of keys.
-const TAB: &str = "\u{e004}";
-const ENTER: &str = "\u{e007}";
+/// Checks that the page fits a phone and a laptop. With a folder in `SMARTSWITCH_SCREENSHOTS`, leaves pictures there.
+#[track_caller]
+fn check_layout(browser: &Browser, name: &str) {
+    for width in [390, 1280] {
+        browser.resize(width, 900);
+        if let Some(folder) = std::env::var_os("SMARTSWITCH_SCREENSHOTS") {
+            browser
+                .resize(width, browser.evaluate("document.documentElement.scrollHeight").as_u64().unwrap());
+            browser.screenshot(&PathBuf::from(folder).join(format!("{name}-{width}.png")));
+        }
+        let boxes = "[document.documentElement, ...document.querySelectorAll('.card:not(.shards)')]";
+        let overflow =
+            format!("{boxes}.filter(box => box.scrollWidth > box.clientWidth).map(box => box.innerText)");
+        assert_eq!(browser.evaluate(&overflow), json!([]), "{name} at {width} px");
+    }
+    browser.resize(1280, 900);
+}
 
 fn health(fleet: &Value) -> Vec<&str> {
     fleet["nodes"].as_array().unwrap().iter().map(|node| node["health"].as_str().unwrap()).collect()
@@ -34,10 +51,24 @@ fn any_node_counts_the_traffic_of_all() {
     for node in &racks.nodes {
         let fleet = fleet_of(node, |fleet| fleet["traffic"]["memcached"]["requests"] == 3);
         let (files, memcached) = (&fleet["traffic"]["files"], &fleet["traffic"]["memcached"]);
-        let mib =
-            ["served_bytes", "peer_bytes", "origin_bytes"].map(|key| files[key].as_u64().unwrap() / MIB);
-        // The 2 MiB file of each origin (HTTP and folder) is read once. The other two nodes count their copies as peer traffic.
-        assert_eq!(mib, [18, 8, 4], "{fleet}");
+        // The 2 MiB file of each origin (HTTP and folder) is read once.
+        let mib = ["served_bytes", "fetched_bytes"].map(|key| files[key].as_u64().unwrap() / MIB);
+        assert_eq!(mib, [18, 4], "{fleet}");
+        for (key, from) in [("peer_bytes", "nodes"), ("origin_bytes", "origin")] {
+            let metric = |origin| {
+                format!("smartswitch_content_served_bytes_total{{origin=\"{origin}\",from=\"{from}\"}} ")
+            };
+            let sample = |node: &Node, origin| {
+                let metrics = node.http("/metrics").1;
+                metrics
+                    .lines()
+                    .find_map(|line| line.strip_prefix(&metric(origin))?.parse::<u64>().ok())
+                    .unwrap()
+            };
+            let sum: u64 =
+                racks.nodes.iter().map(|node| sample(node, "models") + sample(node, "shared")).sum();
+            assert!(files[key] == sum && sum >= 4 * MIB, "{key} is not {sum}: {fleet}");
+        }
         assert_eq!(files["bypasses"], json!({ "status": 3 }));
         assert_eq!([&memcached["hits"], &memcached["lookups"]], [1, 2]);
         assert_eq!(health(&fleet), ["healthy"; 3]);
@@ -98,6 +129,7 @@ fn the_page_shows_a_transfer_and_unwell_nodes() {
     let redacted = proxied.call().unwrap().body_mut().read_to_string().unwrap();
     assert!(redacted.contains("\"label\":\"#") && !redacted.contains("large.bin"), "{redacted}");
 
+    check_layout(&browser, "three-healthy");
     browser.press(&[TAB, TAB, ENTER].concat());
     browser.wait_for_text(
         "main",
@@ -142,6 +174,14 @@ fn the_page_draws_the_sections_of_all_services() {
     browser.open(&format!("http://{}/", node.admin));
     browser.wait_for_text(".trio", &["Files", "HDFS", "Kafka", "memcached"]);
     browser.wait_for_text("main", &["Pool web", "Files that are read most", "Topics and views"]);
+    browser.wait_for_text("#outages", &["HDFS cluster a has 1 of 1 NameNodes down", "no broker answers"]);
+    check_layout(&browser, "all-services");
+    wait("the troubles", || {
+        (node.http("/healthz/kafka").0 == 503 && node.http("/healthz/hdfs").0 == 503).then_some(())
+    });
+    let asked_at = node.status()["node"]["uptime_seconds"].as_f64().unwrap();
+    let fleet = fleet_of(&node, |fleet| fleet["nodes"][0]["uptime_ms"].as_f64() > Some(1000.0 * asked_at));
+    assert_eq!(health(&fleet), ["healthy"], "{fleet}");
     assert_eq!(browser.errors(), [""; 0]);
 }
 

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
 pub mod binary;
-pub mod browser;
 pub mod daemon;
 pub mod fleet;
 pub mod pair;

@@ -47,8 +47,6 @@ pub(crate) struct Counts {
 /// What consumers read of a topic or a view.
 #[derive(Default)]
 pub(crate) struct Flow {
-    /// Answers for a partition that had records.
-    reads: Count,
     records_in: Count,
     bytes_in: Count,
     records_out: Count,
@@ -122,10 +120,9 @@ impl Counts {
         }
     }
 
-    /// Returns the reads that got records, and their bytes, over all topics and views.
-    pub(crate) fn served(&self) -> (u64, u64) {
-        let add = |(reads, bytes), flow: &Arc<Flow>| (reads + flow.reads.get(), bytes + flow.bytes_out.get());
-        self.topics.lock().values().fold((0, 0), add)
+    /// Returns the bytes of records that consumers got, over all topics and views.
+    pub(crate) fn served_bytes(&self) -> u64 {
+        self.topics.lock().values().map(|flow| flow.bytes_out.get()).sum()
     }
 
     /// Returns the topics and views at which consumers are stuck now, each with the reason.
@@ -145,7 +142,6 @@ impl Flow {
     pub(crate) fn add(&self, read: Amount, sent: Amount) {
         if sent.bytes > 0 {
             *self.failure.lock() = None;
-            self.reads.add(1);
         }
         self.records_in.add(read.records);
         self.bytes_in.add(read.bytes);
@@ -210,12 +206,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_without_records_is_no_request() {
+    fn the_bytes_of_all_topics_add_up() {
         let (counts, amount) = (Counts::default(), |bytes| Amount { records: 1, bytes });
         for (topic, bytes) in [("clicks", 5), ("clicks", 0), ("errors", 2)] {
             counts.topic(topic).add(amount(9), amount(bytes));
         }
-        assert_eq!(counts.served(), (2, 7));
+        assert_eq!(counts.served_bytes(), 7);
     }
 
     #[test]

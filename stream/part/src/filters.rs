@@ -202,7 +202,14 @@ impl Functions for Filters {
 
 impl Part for Filters {
     fn serves(&self) -> Vec<String> {
-        vec![]
+        let describe = |Running { config, .. }: &Running| {
+            format!("filter {} (udp port {})", config.name, config.filter.port)
+        };
+        self.filters.lock().iter().map(describe).collect()
+    }
+
+    fn details(&self) -> Vec<String> {
+        self.describe().iter().map(FilterStatus::summary).collect()
     }
 
     fn status(&self, status: &mut Status) {

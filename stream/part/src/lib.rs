@@ -353,7 +353,13 @@ impl Part for KafkaPart {
     }
 
     fn report(&self, report: &mut Report) {
-        report.traffic.insert("kafka".to_owned(), self.traffic());
+        let cluster = self.upstream();
+        report.traffic.insert("kafka".to_owned(), cluster.traffic.clone());
+        report.upstreams.push(cluster);
+    }
+
+    fn is_outage(&self, problem: &str) -> bool {
+        self.is_caused_by_cluster(problem)
     }
 
     fn metrics(&self, metrics: &mut Metrics) {
@@ -361,12 +367,7 @@ impl Part for KafkaPart {
     }
 
     fn troubles(&self) -> Vec<String> {
-        let health = self.relay.cluster.health();
-        // Clients can work while any broker answers.
-        let away: Option<Vec<_>> =
-            health.iter().map(|(broker, why)| Some(format!("{broker}: {}", why.as_ref()?))).collect();
-        let first = away.and_then(|away| away.into_iter().next());
-        Vec::from_iter(first.map(|why| format!("no broker answers: {why}; check `brokers` in [kafka]")))
+        Vec::from_iter(self.no_broker())
     }
 
     fn faults(&self) -> Vec<String> {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::ApiKey;
 use node_part::metrics::{Histogram, Metrics};
+use node_part::report::Traffic;
 use parking_lot::Mutex;
 
 use crate::counts::Count;
@@ -48,6 +49,16 @@ pub(crate) struct Responses {
 impl Responses {
     pub(crate) fn count(&self, outcome: Outcome) {
         self.counts[outcome as usize].add(1);
+    }
+
+    /// Returns the number of requests and failures, and the waits.
+    pub(crate) fn traffic(&self) -> Traffic {
+        Traffic {
+            requests: self.counts.iter().map(Count::get).sum(),
+            failures: self.counts[Outcome::Failed as usize].get(),
+            waits: self.waits.waits(),
+            ..Traffic::default()
+        }
     }
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {

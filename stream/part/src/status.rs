@@ -8,12 +8,15 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::get;
 use node_part::metrics::Metrics;
-use node_part::report::Traffic;
+use node_part::report::{Traffic, Upstream};
 use node_part::right::private;
 use serde::{Deserialize, Serialize};
 
 use crate::counts::TopicStatus;
 use crate::{KafkaPart, rights, trial};
+
+/// The beginnings of the troubles and faults whose cause is the cluster.
+const OUTAGES: [&str; 3] = ["no broker answers", "no Kafka broker answers", "broker "];
 
 /// Kafka in `/api/status`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,6 +60,10 @@ async fn try_predicate(State(part): State<Arc<KafkaPart>>, Query(asked): Query<A
     }
 }
 
+fn names_outage(problem: &str) -> bool {
+    OUTAGES.iter().any(|start| problem.starts_with(start))
+}
+
 impl KafkaPart {
     pub(crate) fn describe(&self) -> KafkaStatus {
         let reads = &self.relay.reads;
@@ -85,11 +92,41 @@ impl KafkaPart {
         }
     }
 
-    pub(crate) fn traffic(&self) -> Traffic {
+    /// Returns the cluster for the view of the fleet. Its name is the list of `brokers`, which a node knows even if none answers.
+    pub(crate) fn upstream(&self) -> Upstream {
         let counts = &self.relay.reads.fetches.counts;
-        let (requests, served_bytes) = counts.served();
-        let (peer_bytes, origin_bytes) = (counts.node_bytes.get(), counts.broker_bytes.get());
-        Traffic { requests, served_bytes, peer_bytes, origin_bytes, ..Traffic::default() }
+        let traffic = Traffic {
+            served_bytes: counts.served_bytes(),
+            peer_bytes: counts.node_bytes.get(),
+            origin_bytes: counts.broker_bytes.get(),
+            fetched_bytes: counts.broker_bytes.get(),
+            ..self.relay.responses.traffic()
+        };
+        let mut brokers = self.config.brokers.clone();
+        brokers.sort();
+        let of_brokers = self.retries.faults().into_iter().find(|fault| names_outage(fault));
+        Upstream {
+            kind: "kafka".to_owned(),
+            name: brokers.join(","),
+            traffic,
+            problem: self.no_broker().or(of_brokers),
+        }
+    }
+
+    /// Returns a trouble if all brokers are silent. Clients can work while any broker answers.
+    pub(crate) fn no_broker(&self) -> Option<String> {
+        let health = self.relay.cluster.health();
+        let silent: Option<Vec<_>> =
+            health.iter().map(|(broker, why)| Some(format!("{broker}: {}", why.as_ref()?))).collect();
+        let first = silent?.into_iter().next()?;
+        Some(format!("no broker answers: {first}; check `brokers` in [kafka], and that they run"))
+    }
+
+    /// Returns whether the cluster is the cause of a trouble or a fault. While no broker answers, views and topics fail too.
+    pub(crate) fn is_caused_by_cluster(&self, problem: &str) -> bool {
+        let is_of_topic =
+            || self.retries.faults().into_iter().chain(self.topic_faults()).any(|fault| fault == problem);
+        names_outage(problem) || self.no_broker().is_some() && is_of_topic()
     }
 
     /// Returns a fault for each view that is off, and for each topic or view at which consumers are stuck.

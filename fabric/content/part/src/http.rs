@@ -23,6 +23,7 @@
 //! | `earlier` | opens what earlier releases have stored |
 //! | `upstream` | sends a request to the origin, or to a peer over TCP or QUIC |
 //! | `delivery` | counts the bytes that a client gets |
+//! | `downloads` | the progress of the downloads of a node without peers |
 //! | `slices` | the parts of a body that single nodes send |
 //! | `request` | a client's request |
 //! | `caller` | the sender of a request: a client, this node, background work, or a peer |
@@ -41,6 +42,7 @@ mod caller;
 pub(crate) mod clock;
 mod commands;
 mod delivery;
+mod downloads;
 mod earlier;
 mod get;
 mod hub;
@@ -116,6 +118,7 @@ pub(crate) struct Web {
     /// Counts the transfers that an upgrade would cut. Each upload between nodes and each intercepted request holds a reference.
     pub(crate) fragile: Arc<()>,
     pub(crate) purges: Arc<PurgeBarrier>,
+    pub(crate) downloads: downloads::Downloads,
     cache: Arc<Cache>,
     page_decoders: Lane,
 }
@@ -137,12 +140,14 @@ impl Web {
             records: Arc::clone(&records),
         };
         let page_decoders = page::decoder_lane(content.budget());
+        let downloads = downloads::Downloads::new(content.clone());
         let cache = Arc::new(Cache::new(content, store, Arc::clone(&origins), records, upstream, config));
         Arc::new(Self {
             origins,
             peer_limiter: Arc::default(),
             purges,
             fragile: Arc::default(),
+            downloads,
             cache,
             page_decoders,
         })
@@ -269,6 +274,9 @@ impl Web {
             && seek::may_answer_seek(response.headers())
         {
             response.extensions_mut().insert(OnDemand(SEEK_BYTES));
+        }
+        if matches!(outcome, Outcome::Miss(_) | Outcome::Partial) {
+            response = self.downloads.watch(request, response);
         }
         if request.caller.is_local_reader() {
             if response.headers().contains_key(header::SET_COOKIE)

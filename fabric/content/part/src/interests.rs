@@ -79,7 +79,7 @@ impl Functions for Interests {
     }
 
     fn named_flows(&self) -> Vec<NamedFlow> {
-        vec![NamedFlow::To(SocketAddrV4::new(self.node.address.addr(), fabric_interests::PORT))]
+        vec![NamedFlow::To(self.address())]
     }
 }
 
@@ -99,6 +99,11 @@ impl Interests {
         };
         let workers = (0..workers).map(channel).collect::<io::Result<_>>()?;
         Ok(Self { node: Arc::new(node), workers, counters, is_on_path })
+    }
+
+    /// Returns the address to which clients send Interests.
+    pub(crate) fn address(&self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.node.address.addr(), fabric_interests::PORT)
     }
 
     /// Returns what neighbours need to pass Interests on to this node, or `None` if its workers would not get them.

@@ -63,7 +63,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use naming::{Name, NodeId};
 use naming_directory_part::Directory;
-use node_budget::Counter;
 use node_part::config::Document;
 use node_part::http::{Limits, Server, Versions};
 use node_part::kind::Wiring;
@@ -180,7 +179,6 @@ impl ContentPart {
             sampling,
             logs_requests: AtomicBool::default(),
             demands_certificates: AtomicBool::default(),
-            folder_requests: Counter::default(),
             port: config.listen.port(),
         });
         let outside =
@@ -369,7 +367,8 @@ impl ContentPart {
 
 impl Part for ContentPart {
     fn serves(&self) -> Vec<String> {
-        self.listeners().describe()
+        let ndn = self.interests.as_ref().map(|interests| format!("NDN udp://{}", interests.address()));
+        self.listeners().describe().into_iter().chain(ndn).collect()
     }
 
     fn reloads(&self, path: &str, new: &Document<'_>) -> bool {
@@ -398,7 +397,7 @@ impl Part for ContentPart {
     }
 
     fn report(&self, report: &mut Report) {
-        report.traffic.insert("files".to_owned(), self.traffic());
+        self.report_traffic(report);
         report.transfers.extend(self.transfers());
         report.settings.extend_from_slice(&self.origin_digests.lock());
     }

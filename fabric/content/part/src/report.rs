@@ -4,30 +4,41 @@ use fabric_content::claim::Source;
 use fabric_content::route::ActiveRoute;
 use fabric_web::name::is_web;
 use naming::{Digest, NameRef, NodeId};
-use node_part::report::{Setting, Traffic, Transfer};
+use node_part::report::{Report, Setting, Traffic, Transfer};
 
 use crate::ContentPart;
 use crate::config::{Config, Place, WebOrigin};
 
 impl ContentPart {
-    /// Returns the traffic of folders and HTTP origins.
-    pub(crate) fn traffic(&self) -> Traffic {
-        let folders = self.content.fetched_bytes("files");
-        let mut traffic = Traffic {
-            requests: self.frontend.folder_requests.get(),
-            served_bytes: self.web.origins.responses.served_bytes(),
-            peer_bytes: folders.nodes + self.content.streamed_bytes(),
-            origin_bytes: folders.origin,
-            ..Traffic::default()
-        };
-        self.web.origins.add_to(&mut traffic);
-        traffic
+    /// Adds each folder and HTTP origin, and their sum as the service `files`.
+    pub(crate) fn report_traffic(&self, report: &mut Report) {
+        self.register_origins();
+        let origins = &self.web.origins;
+        let fetched_bytes = self.content.fetched_bytes("files").origin + origins.received();
+        let mut sum = Traffic { fetched_bytes, bypasses: origins.bypasses(), ..Traffic::default() };
+        let own = self.files.own();
+        for upstream in origins.responses.upstreams() {
+            sum.add(&upstream.traffic);
+            let is_used = own.contains_key(&upstream.name) || upstream.traffic.requests > 0;
+            if is_used && !upstream.name.is_empty() {
+                report.upstreams.push(upstream);
+            }
+        }
+        report.traffic.insert("files".to_owned(), sum);
+    }
+
+    /// Gives each origin of this node its counters before its first request. A rate of a metric would otherwise miss that request.
+    pub(crate) fn register_origins(&self) {
+        for origin in self.files.own().keys().map(String::as_str).chain([""]) {
+            self.web.origins.responses.entry(origin);
+        }
     }
 
     /// Returns the downloads under way, also those of HDFS blocks.
     pub(crate) fn transfers(&self) -> Vec<Transfer> {
         let routes = self.content.routes().map(|routes| routes.active()).unwrap_or_default();
-        routes.into_iter().filter_map(|route| transfer(route, self.files.root().as_name())).collect()
+        let routed = routes.into_iter().filter_map(|route| transfer(route, self.files.root().as_name()));
+        routed.chain(self.web.downloads.transfers()).collect()
     }
 }
 
@@ -63,6 +74,11 @@ fn rule_digests(name: &str, WebOrigin { kind, group, remember, rules, .. }: &Web
     ]
 }
 
+/// Returns the id of an object's transfers, which is the same at all nodes.
+pub(crate) fn transfer_id(name: NameRef<'_>) -> u64 {
+    Digest::of(name.as_bytes()).as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes)
+}
+
 /// Returns `None` while the route has no source.
 fn transfer(route: ActiveRoute, files: NameRef<'_>) -> Option<Transfer> {
     let (name, [even, odd]) = (route.name.as_name(), route.stripes);
@@ -74,7 +90,7 @@ fn transfer(route: ActiveRoute, files: NameRef<'_>) -> Option<Transfer> {
     };
     let id = |source: Source| source.node().map_or(0, NodeId::get);
     Some(Transfer {
-        id: u64::from_le_bytes(*Digest::of(name.as_bytes()).as_bytes().first_chunk()?),
+        id: transfer_id(name),
         label,
         length: route.length,
         position: even.position.max(odd.position),

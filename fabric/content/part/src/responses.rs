@@ -1,8 +1,9 @@
 //! Counts what the clients of each origin have got, and how long they have waited. Folders and HTTP origins count alike.
 
+mod failures;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use fabric_content::FetchedFrom;
@@ -10,12 +11,11 @@ use fabric_web::Outcome;
 use node_budget::Counter;
 use node_part::ending::Endings;
 use node_part::metrics::{Histogram, Metrics};
+use node_part::report::{Traffic, Upstream};
 use parking_lot::RwLock;
 
-use crate::http::origin_client::recent::Recent;
+use failures::Failures;
 
-/// An origin is named in the status after so many failed requests in a row. Hits between them do not count.
-const MAX_FAILURES: u32 = 3;
 /// The values of the label `from`.
 const SOURCES: [&str; 4] = ["memory", "disk", "nodes", "origin"];
 /// The values of the label `outcome`. A request for a folder has none, and neither has one whose client has given up.
@@ -33,9 +33,7 @@ pub(crate) struct Responses {
     pub(crate) durations: Histogram,
     /// The bytes of bodies, in the order of [`SOURCES`].
     bytes: [Counter; SOURCES.len()],
-    /// Failed requests since the last one for which the origin has worked.
-    failures: AtomicU32,
-    failing: Recent,
+    pub(crate) failures: Failures,
 }
 
 impl Responses {
@@ -66,23 +64,30 @@ impl Responses {
         counter.add(bytes as u64);
     }
 
-    /// Notes a request for which the origin has worked.
-    pub(crate) fn note_success(&self) {
-        // All threads would contend for a store.
-        if self.failures.load(Ordering::Relaxed) > 0 {
-            self.failures.store(0, Ordering::Relaxed);
-        }
-    }
-
-    /// Notes a failed request. `symptom` says what its client has got.
+    /// Notes a request for which the origin has failed. `symptom` says what its client has got.
     pub(crate) fn note_failure(&self, symptom: impl FnOnce() -> String) {
-        let is_series = self.failures.fetch_add(1, Ordering::Relaxed) >= MAX_FAILURES - 1;
-        if is_series && !self.origin.is_empty() {
-            self.failing.note(format!(
-                "requests for origin {} keep failing: {}; check that origin, and this node's route to it",
+        if self.origin.is_empty() {
+            return;
+        }
+        self.failures.note_failure(|| {
+            format!(
+                "requests for origin {} keep failing: {}; check that origin, and the node's route to it",
                 self.origin,
                 symptom()
-            ));
+            )
+        });
+    }
+
+    fn upstream(&self) -> Upstream {
+        let [memory, disk, peer_bytes, origin_bytes] = self.bytes.each_ref().map(Counter::get);
+        let served_bytes = memory + disk + peer_bytes + origin_bytes;
+        let mut traffic = Traffic { served_bytes, peer_bytes, origin_bytes, ..self.endings.traffic() };
+        self.waits.iter().for_each(|waits| traffic.waits.add(&waits.waits()));
+        Upstream {
+            kind: "origin".to_owned(),
+            name: self.origin.clone(),
+            traffic,
+            problem: self.failures.problem(),
         }
     }
 
@@ -124,14 +129,14 @@ impl ResponseTable {
         })
     }
 
-    /// Returns the bytes of bodies that all clients got.
-    pub(crate) fn served_bytes(&self) -> u64 {
-        self.0.read().values().flat_map(|responses| &responses.bytes).map(Counter::get).sum()
+    /// Returns the traffic and the problem of each origin. The requests that belong to no origin have an empty name.
+    pub(crate) fn upstreams(&self) -> Vec<Upstream> {
+        self.0.read().values().map(|responses| responses.upstream()).collect()
     }
 
-    /// Names the origins whose requests have recently kept failing.
+    /// Names the origins whose requests keep failing.
     pub(crate) fn notes(&self) -> Vec<String> {
-        self.0.read().values().filter_map(|responses| responses.failing.last()).collect()
+        self.0.read().values().filter_map(|responses| responses.failures.problem()).collect()
     }
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {

@@ -209,10 +209,7 @@ impl ContentPart {
         let help = "Bytes that HTTP origins sent to this node, headers included.";
         metrics.counter("smartswitch_content_received_bytes_total", help, &[], self.web.origins.received());
         disk::collect(&self.store.status(), metrics);
-        // A series must be at 0 before its first request, or a rate would miss that request.
-        for origin in self.files.own().keys().map(String::as_str).chain([""]) {
-            self.web.origins.responses.entry(origin);
-        }
+        self.register_origins();
         self.web.origins.collect(metrics);
         self.fills().for_each(|fill| fill.collect(metrics));
     }

@@ -8,12 +8,16 @@ use fabric_dataplane::intercept::Cause;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use node_part::metrics::Metrics;
+use node_part::report::{Report, Upstream};
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
 use serde_json::{Value, json};
 
 use super::Interceptor;
 use super::server::Server;
+
+/// Occurs in the trouble about a server that is down.
+const SERVER_DOWN: &str = "the server does not answer";
 
 /// Why clients reach a server directly.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,7 +36,7 @@ pub(super) enum Why {
         "the node cannot listen there: {0}; nothing else may listen at that address, or at that port of all addresses"
     )]
     Port(String),
-    #[error("the server does not answer: {0}; clients see that themselves until it is back")]
+    #[error("{SERVER_DOWN}: {0}; clients see that themselves until it is back")]
     Down(String),
     #[error(
         "no packets of `clients` pass this machine; it must be their switch, their router, or a Linux bridge with an address in their network"
@@ -93,6 +97,10 @@ struct Row {
 }
 
 impl Row {
+    fn problem(&self, why: &Why) -> String {
+        format!("{} is not intercepted: {why}", self.name())
+    }
+
     fn name(&self) -> String {
         let address =
             self.address.map(|address| address.to_string()).filter(|address| *address != self.server);
@@ -134,7 +142,7 @@ impl Interceptor {
     fn problems(&self, wanted: fn(&Why) -> bool) -> Vec<String> {
         let problem = |row: &Row| {
             let why = row.state.as_ref().err().filter(|why| wanted(why))?;
-            Some(format!("{} is not intercepted: {why}", row.name()))
+            Some(row.problem(why))
         };
         self.rows().iter().filter_map(problem).collect()
     }
@@ -193,6 +201,20 @@ impl Part for Interceptor {
 
     fn faults(&self) -> Vec<String> {
         [self.problems(Why::is_fault), self.0.retries.faults()].concat()
+    }
+
+    fn report(&self, report: &mut Report) {
+        for row in self.rows() {
+            if let Err(why @ Why::Down(_)) = &row.state {
+                let problem = Some(row.problem(why));
+                let kind = "server".to_owned();
+                report.upstreams.push(Upstream { kind, name: row.name(), problem, ..Upstream::default() });
+            }
+        }
+    }
+
+    fn is_outage(&self, problem: &str) -> bool {
+        problem.contains(SERVER_DOWN)
     }
 
     fn external_faults(&self) -> Vec<String> {

@@ -6,9 +6,23 @@ use std::sync::Arc;
 use memcached_packet::embedded::EmbeddedState;
 use memcached_packet::{PoolState, ServerList};
 use node_part::metrics::Metrics;
+use node_part::report::Traffic;
 
 use super::PathPools;
 use crate::status::{CacheStatus, LatencyStatus, PoolStatus, ServerStatus, hottest};
+
+/// The counters of the requests that failed without their client's fault.
+const FAILURES: [&str; 7] = [
+    "drop_gather_full",
+    "drop_gather_timeout",
+    "drop_no_buffer",
+    "drop_postponed",
+    "drop_server_down",
+    "drop_writes_in_flight_full",
+    "refused_gather",
+];
+/// The counters of the requests that were refused because of their client.
+const REFUSALS: [&str; 3] = ["refused_invalid", "refused_mixed", "refused_too_many_keys"];
 
 impl PathPools {
     pub(crate) fn describe(&self) -> impl Iterator<Item = PoolStatus> {
@@ -77,11 +91,27 @@ fn describe_pool(state: &PoolState, servers: &ServerList) -> PoolStatus {
         connections: 0,
         servers: requests.into_iter().enumerate().map(server).collect(),
         list: None,
+        traffic: traffic(&counters),
         counters,
         latency: LatencyStatus::default(),
         cache,
         hot_keys: hottest(hot_keys),
         reads_per_second: state.published().map(|(_, _, worker)| worker.reads_per_second()).sum(),
+    }
+}
+
+/// Returns what the clients of a pool have sent and got. A get of several keys counts as one lookup.
+fn traffic(counters: &BTreeMap<String, u64>) -> Traffic {
+    let sum = |names: &[&str]| names.iter().filter_map(|name| counters.get(*name)).sum::<u64>();
+    let hits = sum(&["hits"]);
+    let forwarded = sum(&["redirected", "gathered"]);
+    let failures = sum(&FAILURES);
+    Traffic {
+        requests: hits + forwarded + failures + sum(&["broadcasts"]) + sum(&REFUSALS),
+        failures,
+        lookups: hits + forwarded.saturating_sub(sum(&["writes"])),
+        hits,
+        ..Traffic::default()
     }
 }
 

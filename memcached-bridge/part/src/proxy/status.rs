@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use memcached_proxy::{FrontendId, Latency};
-use node_part::metrics::Metrics;
+use node_part::metrics::{Metrics, WAIT_BOUNDS};
+use node_part::report::{Traffic, Waits};
 
 use super::{OpenFrontend, OpenPool, OpenRoute, Proxies, Serving};
 use crate::config::{Destination, Server};
@@ -156,11 +157,29 @@ pub(super) fn describe(pool: &OpenPool, frontend: Option<&OpenFrontend>) -> Pool
         connections: connections(frontend),
         servers: requests.into_iter().enumerate().map(server).collect(),
         list: None,
+        traffic: traffic(&counters, &latency),
         counters,
         latency: LatencyStatus { ends_us: latency.ends_us, requests: latency.requests },
         cache,
         hot_keys: hottest(hot_keys),
         reads_per_second: shared.threads().iter().map(|thread| thread.status.reads_per_second()).sum(),
+    }
+}
+
+/// Returns what the clients of a pool have sent and got. The waits are the times that servers took to answer.
+fn traffic(counters: &BTreeMap<String, u64>, latency: &Latency) -> Traffic {
+    let count = |name: &str| counters.get(name).copied().unwrap_or(0);
+    let mut waits = Waits { sum_us: latency.sum_us, ..Waits::default() };
+    for (end_us, requests) in latency.ends_us.iter().chain([&u64::MAX]).zip(&latency.requests) {
+        waits.counts[WAIT_BOUNDS.partition_point(|bound| *bound < *end_us as f64 / 1e6)] += requests;
+    }
+    Traffic {
+        requests: count("client_requests"),
+        failures: count("client_failures"),
+        waits,
+        lookups: count("hits") + count("uncached_keys"),
+        hits: count("hits"),
+        ..Traffic::default()
     }
 }
 

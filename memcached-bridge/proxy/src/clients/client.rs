@@ -103,6 +103,10 @@ pub(crate) struct Reply {
     keys: u32,
     /// The position of the request among those of all clients of the thread. It is 0 while the request is being sent.
     number: u64,
+    /// The pool for which the request is counted. It is valid once the request has a `number`.
+    pool: u16,
+    /// Whether the request is counted as failed.
+    has_failed: bool,
     done: bool,
 }
 
@@ -227,6 +231,10 @@ pub(crate) struct ClientContext {
     pub(crate) retired: bool,
     /// The number of failed reads that were reported as misses, indexed by the client's pool.
     pub(crate) misses_on_error: Vec<u64>,
+    /// The pool for which the request that is being executed is counted. `None` if it concerns no pool, such as `version`.
+    pub(crate) request_pool: Option<u16>,
+    /// The number of failed requests, indexed by their pool.
+    pub(crate) failures: Vec<u64>,
     /// Records traces for a sample of requests.
     pub(crate) tracer: Tracer,
 }
@@ -310,12 +318,29 @@ impl Client {
         if let Some(reply) = self.queue.back_mut().filter(|reply| reply.number == 0) {
             context.last_request += 1;
             reply.number = context.last_request;
+            reply.pool = context.request_pool.unwrap_or(self.pool);
             keys = reply.keys;
         }
         self.reserve_memory(keys, context);
         self.is_counted = false;
         self.clearing = None;
         self.progress = Progress::new(now);
+    }
+
+    /// Counts the request whose reply is in `slot` as failed. It counts once, however many of its servers fail.
+    pub(crate) fn count_failure(&mut self, slot: ReplySlot, context: &mut ClientContext) {
+        let mut pool = context.request_pool.unwrap_or(self.pool);
+        if let Some(reply) = self.queue.get_mut(slot.behind(self.front)) {
+            if std::mem::replace(&mut reply.has_failed, true) {
+                return;
+            }
+            if reply.number > 0 {
+                pool = reply.pool;
+            }
+        }
+        if let Some(failures) = context.failures.get_mut(usize::from(pool)) {
+            *failures += 1;
+        }
     }
 
     /// Returns the number of replies that have not been delivered completely.

@@ -87,6 +87,7 @@ impl Clients {
     pub(crate) fn new(requests: Vec<Arc<RequestCounts>>) -> Self {
         let context = ClientContext {
             misses_on_error: vec![0; requests.len()],
+            failures: vec![0; requests.len()],
             reply_sizes: vec![ReplySizes::default(); requests.len()],
             max_held_bytes: max_held_replies(),
             ..ClientContext::default()
@@ -262,7 +263,23 @@ impl Clients {
     /// Counts and traces a request that could not be sent to all of its servers.
     pub(crate) fn count_failed(&mut self, request: &ClientRequest<'_>, slot: ReplySlot, outcome: Outcome) {
         self.context.tracer.failed(request.client, slot, outcome);
+        self.table[request.client].count_failure(slot, &mut self.context);
         self.requests[usize::from(self.table[request.client].pool)].count(request.parsed.verb, outcome);
+    }
+
+    /// Counts the client request of `owner` as failed. A write to one replica does not count, because the other replicas may suffice.
+    pub(crate) fn count_failure(&mut self, owner: Owner) {
+        let (client, slot) = match owner {
+            Owner::Client { client, slot } => (client, slot),
+            Owner::Part(part) => match self.gathers.get(part.gather) {
+                Some(gather) if !gather.is_replica_write() => (gather.client, gather.slot),
+                _ => return,
+            },
+            _ => return,
+        };
+        if let Some(client) = self.table.get_mut(client) {
+            client.count_failure(slot, &mut self.context);
+        }
     }
 
     /// Ends the reply to a failed request with an error or a miss. `head` is the request without its value. It is needed only for `mg` and
@@ -274,6 +291,7 @@ impl Clients {
         failure: Failure,
         sink: &mut dyn Transmit,
     ) {
+        self.count_failure(entry.owner);
         match entry.owner {
             Owner::Client { client, slot } => {
                 self.context.tracer.failed(client, slot, Outcome::Unavailable);

@@ -318,6 +318,9 @@ impl Proxy {
             let outcome = outcome(front, piece, bytes);
             self.servers.pools[pool].view.requests.count(front.verb, outcome);
             self.trace_reply(server, front, outcome);
+            if outcome == Outcome::ServerError {
+                self.clients.count_failure(self.routes.receiver_of(front.owner));
+            }
             if outcome == Outcome::ServerError && matches!(front.owner, Owner::Part(_)) {
                 self.routes.part_refused(&self.servers, id, front);
             }

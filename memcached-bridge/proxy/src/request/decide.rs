@@ -63,6 +63,7 @@ impl Proxy {
     ) -> Decision {
         let parsed = &request.parsed;
         let pool = key.pool_lane.pool_index();
+        self.clients.context.request_pool = Some(key.pool_lane.pool);
         let is_miss_final = key.destination.is_none_or(|id| self.routes.destination(id).is_miss_final());
 
         if let Some(destination) = key.destination
@@ -110,16 +111,23 @@ impl Proxy {
     /// Counts a key that the cache did not answer. A key that is read often is then listed by the `top` command and fetched into the cache.
     #[inline]
     pub(super) fn count_forwarded(&mut self, request: &ClientRequest<'_>, key: &RoutedKey<'_>) {
+        self.count_uncached(request, key);
+        if let Some(hash) = key.missed_hash {
+            self.caches.count_miss(&self.servers, key.pool_lane, key.bytes, hash);
+        }
+    }
+
+    /// Counts a key that the cache did not answer, for the status and the list of hot keys. The key's server may be down.
+    #[inline]
+    pub(super) fn count_uncached(&mut self, request: &ClientRequest<'_>, key: &RoutedKey<'_>) {
         let pool = &mut self.servers.pools[key.pool_lane.pool_index()];
         if request.parsed.verb.fetches() {
+            pool.counters.uncached_keys += 1;
             let hash = || key.missed_hash.unwrap_or_else(|| pool.shared.hash(key.bytes));
             pool.top.count(key.bytes, AnsweredBy::Server, hash);
         }
         if request.writes() {
             pool.top.count_write(pool.shared.hash(key.bytes));
-        }
-        if let Some(hash) = key.missed_hash {
-            self.caches.count_miss(&self.servers, key.pool_lane, key.bytes, hash);
         }
     }
 }

@@ -58,8 +58,13 @@ impl Proxy {
                 InputState::Keys => self.continue_long_get(id, rest, sink),
                 InputState::Requests if client.waits_at_barrier() => 0,
                 InputState::Requests => {
+                    let pool = client.pool;
+                    self.clients.context.request_pool = Some(pool);
                     let done = self.read_request(id, rest, sink);
                     if done > 0 {
+                        if let Some(pool) = self.clients.context.request_pool {
+                            self.servers.pools[usize::from(pool)].counters.client_requests += 1;
+                        }
                         self.clients.finish_request(id);
                     }
                     done
@@ -136,7 +141,10 @@ impl Proxy {
             }
             Verb::Verbosity => self.broadcast().send_to_all(request, sink),
             Verb::Stats => self.broadcast().send_statistics(request, sink),
-            Verb::Version | Verb::Noop | Verb::Quit | Verb::Sasl => self.clients.answer(request, sink),
+            Verb::Version | Verb::Noop | Verb::Quit | Verb::Sasl => {
+                self.clients.context.request_pool = None;
+                self.clients.answer(request, sink)
+            }
             _ => match request.parsed.key() {
                 Some(key) => self.send_single_key(request, &key, sink),
                 None => Dispatch::Consumed,

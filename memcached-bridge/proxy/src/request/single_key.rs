@@ -48,7 +48,10 @@ impl Proxy {
                 self.send_to_server(request, &key, backend, read, sink);
                 self.count_forwarded(request, &key);
             }
-            Decision::Failure(failure) => return self.clients.refuse(request, failure, sink),
+            Decision::Failure(failure) => {
+                self.count_uncached(request, &key);
+                return self.clients.refuse(request, failure, sink);
+            }
         }
         self.caches.fill_wanted(&mut self.servers);
         Dispatch::Consumed

@@ -29,6 +29,7 @@ impl Proxy {
             return self.clients.refuse_value(request, len, Failure::Unreachable, sink);
         };
         let RoutedKey { pool_lane, destination, chain_index, .. } = self.route_key(request, &key);
+        self.clients.context.request_pool = Some(pool_lane.pool);
         let mut head = None;
         if let Some(id) = destination {
             match self.router(sink).clear_for_upload(request, id, &key) {

@@ -319,6 +319,16 @@ impl Routes {
         self.attempts.get(id).map_or(Owner::Nobody, |attempt| attempt.owner)
     }
 
+    /// Returns the receiver of a reply for `owner`. For an attempt that [answers its client](Self::answers_client), that is the client.
+    pub(crate) fn receiver_of(&self, owner: Owner) -> Owner {
+        match owner {
+            Owner::Attempt(id) if self.answers_client(id) => {
+                self.attempts.get(id).map_or(owner, |attempt| attempt.owner)
+            }
+            _ => owner,
+        }
+    }
+
     /// Whether the awaited reply answers the client's own request. It is `false` for the proxy's own copies and deletes, and for a read at
     /// a faster replica, whose reply may yet be discarded.
     pub(crate) fn answers_client(&self, id: AttemptId) -> bool {

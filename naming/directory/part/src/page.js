@@ -46,7 +46,7 @@ function shardPicture({ shards, nodes, silent }) {
 }
 
 function directorySection() {
-  if (!directory) return [];
+  if (!directory || otherNode()) return [];
   const { node: own, shards, nodes } = directory;
   const of = id => directory.shards.flatMap(shard => shard.members.filter(member => member.node === id));
   const part = id => {
@@ -72,7 +72,7 @@ function directorySection() {
 }
 
 function directoryTiles() {
-  if (!directory) return [];
+  if (!directory || otherNode()) return [];
   const led = directory.shards.filter(shard => shard.leader).length;
   const silent = directory.silent.length;
   const all = directory.shards.length;
@@ -82,9 +82,8 @@ function directoryTiles() {
 
 views.push({ place: 50, tiles: directoryTiles, sections: directorySection });
 // By itself, because the answer waits for members that are silent.
-poll("/api/directory?cached=true", {
+poll(() => showsNode() && !otherNode() && latest.status?.directory ? "/api/directory?cached=true" : null, {
   timeoutMs: 10_000,
-  isWanted: () => showsNode() && Boolean(latest.status?.directory),
   take(answer) {
     directory = answer;
     return periodFor(answer?.nodes ?? []);

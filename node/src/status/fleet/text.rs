@@ -2,12 +2,14 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use indicatif::HumanBytes;
 use node_part::report::Traffic;
 use node_part::terminal::Escaped;
 
 use super::tree::{Branch, Tree};
+use super::upstreams::SharedUpstream;
 use super::{Fleet, Health, Member};
 use crate::sharing::rollout;
 
@@ -15,6 +17,10 @@ use crate::sharing::rollout;
 const MAX_ROWS: usize = 30;
 /// The most versions and reasons in a line.
 const MAX_COUNTS: usize = 8;
+/// Maximum number of transfers that are shown.
+const MAX_TREES: usize = 4;
+/// Maximum number of nodes that are named for an upstream that fails.
+const MAX_NAMED_NODES: usize = 5;
 
 /// Returns the lines of the whole view.
 pub(crate) fn summary(fleet: &Fleet) -> Vec<String> {
@@ -25,7 +31,9 @@ pub(crate) fn summary(fleet: &Fleet) -> Vec<String> {
         fleet.nodes.iter().filter_map(of).for_each(|key| *tally.entry(key.to_owned()).or_default() += 1);
         counts(&tally)
     };
-    let mut lines = vec![
+    let mut lines =
+        Vec::from_iter(fleet.upstreams.iter().take(MAX_ROWS).flat_map(|upstream| outage(fleet, upstream)));
+    lines.extend([
         format!("nodes: {}", tally(|node| Some(health(node)))),
         format!("versions: {}", tally(version)),
         format!(
@@ -39,22 +47,81 @@ pub(crate) fn summary(fleet: &Fleet) -> Vec<String> {
             HumanBytes(total.spared_bytes()),
             HumanBytes(total.served_bytes)
         ),
-    ];
+    ]);
     lines.extend((!total.bypasses.is_empty()).then(|| format!("bypasses: {}", counts(&total.bypasses))));
     lines.extend(fleet.notes.iter().map(|note| format!("NOTE: {note}")));
-    let blocks =
-        [services(&fleet.traffic), zones(fleet), notable_nodes(fleet), rollout::summary(fleet, MAX_ROWS)];
-    for block in blocks.into_iter().chain(fleet.transfers.iter().map(|transfer| tree(fleet, transfer))) {
-        lines.extend((!block.is_empty()).then(String::new));
-        lines.extend(block);
+    let blocks = [
+        services(&fleet.traffic),
+        upstreams(&Vec::from_iter(&fleet.upstreams)),
+        zones(fleet),
+        notable_nodes(fleet),
+        rollout::summary(fleet, MAX_ROWS),
+    ];
+    let trees = fleet.transfers.iter().take(MAX_TREES).map(|transfer| tree(fleet, transfer));
+    paragraphs(std::iter::once(lines).chain(blocks).chain(trees))
+}
+
+/// Returns the nodes whose id, name, rack, health or version contains `text`, in any case. `unhealthy` finds all that are not healthy.
+pub(crate) fn find_nodes<'a>(fleet: &'a Fleet, text: &str) -> Vec<&'a Member> {
+    let is_wanted = |node: &&Member| {
+        let fields = [&*node.id, &node.name, &node.rack, health(node), version(node).unwrap_or_default()];
+        fields.iter().any(|field| contains(field, text))
+            || node.health.is_unwell() && text.eq_ignore_ascii_case("unhealthy")
+    };
+    fleet.nodes.iter().filter(is_wanted).collect()
+}
+
+/// Returns the lines of the upstreams, nodes and transfers that match `text`.
+pub(crate) fn search(fleet: &Fleet, text: &str) -> Vec<String> {
+    let is_wanted =
+        |upstream: &&SharedUpstream| contains(&format!("{} {}", upstream.kind, upstream.name), text);
+    let found = Vec::from_iter(fleet.upstreams.iter().filter(is_wanted));
+    let outages = found.iter().take(MAX_ROWS).flat_map(|upstream| outage(fleet, upstream)).collect();
+    let transfers = fleet.transfers.iter().filter(|transfer| contains(&transfer.label, text));
+    let trees = transfers.take(MAX_TREES).map(|transfer| tree(fleet, transfer));
+    paragraphs([outages, upstreams(&found), nodes(&find_nodes(fleet, text))].into_iter().chain(trees))
+}
+
+fn contains(field: &str, text: &str) -> bool {
+    field.to_lowercase().contains(&text.to_lowercase())
+}
+
+/// Joins blocks of lines, with an empty line between them.
+fn paragraphs(blocks: impl Iterator<Item = Vec<String>>) -> Vec<String> {
+    Vec::from_iter(blocks.filter(|block| !block.is_empty())).join(&String::new())
+}
+
+/// Returns the problem of an upstream and the nodes that have it, or nothing if it works.
+fn outage(fleet: &Fleet, upstream: &SharedUpstream) -> Vec<String> {
+    let SharedUpstream { problem: Some(problem), failing_nodes, nodes, .. } = upstream else {
+        return Vec::new();
+    };
+    let named = Vec::from_iter(failing_nodes.iter().take(MAX_NAMED_NODES).map(|id| name_of(fleet, id)));
+    let more = if failing_nodes.len() > named.len() { " and others" } else { "" };
+    vec![
+        format!("OUTAGE: {problem}"),
+        format!("  at {} of {nodes} nodes: {}{more}", failing_nodes.len(), named.join(", ")),
+    ]
+}
+
+fn upstreams(upstreams: &[&SharedUpstream]) -> Vec<String> {
+    let rows = upstreams.iter().take(MAX_ROWS).map(|upstream| {
+        let state = if upstream.problem.is_some() { "fails" } else { "ok" };
+        let texts = vec![upstream.kind.clone(), upstream.name.clone(), state.to_owned()];
+        [texts, figures(&upstream.traffic)].concat()
+    });
+    let mut lines = table(&["UPSTREAM", "NAME", "STATE"], rows);
+    if upstreams.len() > MAX_ROWS {
+        lines.push(format!(
+            "{} upstreams are not listed: use --find TEXT, or --json",
+            upstreams.len() - MAX_ROWS
+        ));
     }
     lines
 }
 
-/// Whether the id, name, rack, health or version of a node contains `text`, in any case.
-pub(crate) fn matches(node: &Member, text: &str) -> bool {
-    let fields = [&*node.id, &node.name, &node.rack, health(node), version(node).unwrap_or_default()];
-    fields.iter().any(|field| field.to_lowercase().contains(&text.to_lowercase()))
+fn name_of<'a>(fleet: &'a Fleet, id: &'a str) -> &'a str {
+    fleet.nodes.iter().find(|node| node.id == id).map_or(id, |node| node.name.as_str())
 }
 
 /// Returns a table of nodes, with the problems of each below it.
@@ -106,8 +173,7 @@ fn zones(fleet: &Fleet) -> Vec<String> {
 
 /// Returns the upper levels of a tree: as many as fit, but at least the first readers.
 fn tree(fleet: &Fleet, tree: &Tree) -> Vec<String> {
-    let name =
-        |id: &str| fleet.nodes.iter().find(|node| node.id == id).map_or(id, |node| &node.name).to_owned();
+    let name = |id: &str| name_of(fleet, id).to_owned();
     let mut depths: Vec<usize> = tree.branches.iter().map(|branch| branch.depth).collect();
     depths.sort_unstable();
     let last = depths.get(MAX_ROWS).map_or(MAX_ROWS, |depth| depth.saturating_sub(1).max(1));
@@ -130,8 +196,10 @@ fn tree(fleet: &Fleet, tree: &Tree) -> Vec<String> {
 
 /// Aligns rows that have the columns `texts`, and then those of [`figures`]. Returns nothing without rows.
 fn table(texts: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
-    let head =
-        texts.iter().chain(&["REQUESTS", "HIT RATIO", "SERVED", "SPARED"]).map(|&text| text.to_owned());
+    let head = texts
+        .iter()
+        .chain(&["REQUESTS", "HIT RATIO", "SERVED", "SPARED", "FAILED", "WAIT"])
+        .map(|&text| text.to_owned());
     let escaped = rows.map(|row| row.iter().map(|cell| Escaped(cell).to_string()).collect());
     let rows: Vec<Vec<String>> = std::iter::once(head.collect()).chain(escaped).collect();
     let width = |column: usize| rows.iter().filter_map(|row| Some(row.get(column)?.chars().count())).max();
@@ -151,12 +219,24 @@ fn figures(traffic: &Traffic) -> Vec<String> {
         0 => figures.extend(["-".to_owned(), "-".to_owned()]),
         served => figures.extend([served, traffic.spared_bytes()].map(|bytes| HumanBytes(bytes).to_string())),
     }
+    figures.extend([traffic.failures.to_string(), wait(traffic.waits.mean())]);
     figures
+}
+
+/// Formats a waiting time, or a dash for none.
+pub(crate) fn wait(wait: Option<Duration>) -> String {
+    let Some(wait) = wait else { return "-".to_owned() };
+    let us = wait.as_secs_f64() * 1e6;
+    match us {
+        ..999.5 => format!("{us:.0} µs"),
+        ..9_950.0 => format!("{:.1} ms", us / 1e3),
+        _ => format!("{:.0} ms", us / 1e3),
+    }
 }
 
 /// Returns the hit ratio of bytes or of keys. The sum of several services can have both.
 fn hit_ratio(traffic: &Traffic) -> String {
-    let of_bytes = percent(traffic.spared_bytes(), traffic.served_bytes);
+    let of_bytes = percent(traffic.hit_bytes(), traffic.served_bytes);
     let of_keys = percent(traffic.hits, traffic.lookups);
     match (traffic.served_bytes, traffic.lookups) {
         (0, _) => of_keys,

@@ -9,8 +9,8 @@ use naming::NodeId;
 use node_part::report::Transfer;
 use serde::{Deserialize, Serialize};
 
-/// The most trees in a view.
-const MAX_TREES: usize = 4;
+/// Maximum number of trees in a view. Only a search shows more than the first few.
+const MAX_TREES: usize = 64;
 
 /// The nodes that download one object.
 #[derive(Clone, Debug, Serialize, Deserialize)]

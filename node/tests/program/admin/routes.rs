@@ -6,10 +6,10 @@ use std::net::SocketAddrV4;
 use std::path::Path;
 use std::process::Command;
 
+use cluster_tests::browser::{Browser, curl};
 use cluster_tests::loopback::free_address;
 use cluster_tests::nginx::Nginx;
 
-use crate::support::browser::{Browser, curl};
 use crate::support::fleet::Fleet;
 use crate::support::{
     Node, SMARTSWITCH, agent, assert_has, fresh_directory, said, smartswitch, wait_true, write_config,

@@ -1,26 +1,30 @@
-//! Three nodes in two zones, with nginx as their origin.
+//! Three nodes in two zones, with nginx as their origin, and a pool of two memcached servers.
 
 use std::fs::{self, File};
+use std::net::SocketAddrV4;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use cluster_tests::browser::curl;
 use cluster_tests::config::{fabric_section, peer_section};
-use cluster_tests::loopback::free_address;
+use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::nginx::Nginx;
 use serde_json::Value;
 
-use crate::support::browser::curl;
 use crate::support::{Node, fresh_directory, make_authority, said, smartswitch, wait};
 
 pub(super) const MIB: u64 = 1 << 20;
 
-/// The origins are `models`, `slow` with the same files at 2 MiB/s, and the folder `shared` of the first node.
+/// The origins are `models`, `slow` with the same files at 2 MiB/s, and the folder `shared` of the first node. The pool is
+/// `sessions`.
 pub(super) struct Racks {
     pub(super) nodes: [Node; 3],
     downloads: Vec<Child>,
     folder: PathBuf,
-    _origin: Nginx,
+    pub(super) servers: [Service; 2],
+    origin_address: SocketAddrV4,
+    origin: Option<Nginx>,
 }
 
 impl Racks {
@@ -37,8 +41,8 @@ impl Racks {
             file.set_modified(std::time::SystemTime::now() - Duration::from_secs(3600)).unwrap();
         }
         let [origin, addresses @ ..] = [(); 4].map(|()| free_address().unwrap());
-        let server = format!("root {:?};", folder.join("www"));
-        let nginx = Nginx::start(&folder, origin.into(), "", &server).unwrap();
+        let servers = ["mc0", "mc1"].map(|name| Service::memcached(name, &folder).unwrap());
+        let [mc0, mc1] = servers.each_ref().map(Service::address);
         let pki = folder.join("pki");
         make_authority(&pki);
         smartswitch(&["pki", "node", pki.to_str().unwrap(), "--id", "3"], 0);
@@ -48,9 +52,11 @@ impl Racks {
             let fabric = fabric_section(id, addresses[id - 1], &pki);
             let peer = peer_section(other, addresses[other - 1]);
             let shared = if id == 1 { format!(", {{ name = 'shared', path = '{here}/shared' }}") } else { String::new() };
+            let admin = free_address().unwrap();
             let text = format!(
-                "node = {{ name = 'tor-{id}', id = '{id}', rack = '{site}/row1/r{id}' }}
-                admin.listen = '127.0.0.1:0'
+                "node = {{ name = 'tor-{id}', id = '{id}', rack = '{site}/row1/r{id}', data = '{here}/data-{id}' }}
+                admin.listen = '{admin}'
+                pool = [{{ name = 'sessions', listen = '127.0.0.1:0', server = [{{ name = '{mc0}' }}, {{ name = '{mc1}' }}] }}]
                 embedded.listen = '127.0.0.1:0'
                 content.listen = '127.0.0.1:0'
                 directory.founders = ['1']
@@ -61,7 +67,9 @@ impl Racks {
             fs::write(&file, text).unwrap();
             Node::start_file(&file)
         });
-        let racks = Self { nodes, downloads: Vec::new(), folder, _origin: nginx };
+        let mut racks =
+            Self { nodes, downloads: Vec::new(), folder, servers, origin_address: origin, origin: None };
+        racks.start_origin();
         for (index, node) in racks.nodes.iter().enumerate() {
             fleet_of(node, |fleet| super::health(fleet) == ["healthy"; 3]);
             wait("the folder", || {
@@ -69,6 +77,25 @@ impl Racks {
             });
         }
         racks
+    }
+
+    pub(super) fn start_origin(&mut self) {
+        let server = format!("root {:?};", self.folder.join("www"));
+        self.origin = Some(Nginx::start(&self.folder, self.origin_address.into(), "", &server).unwrap());
+    }
+
+    pub(super) fn stop_origin(&mut self) {
+        self.origin = None;
+    }
+
+    /// Starts a node that was stopped. It has the same admin address as before.
+    pub(super) fn restart_node(&mut self, node: usize) {
+        self.nodes[node] = Node::start_file(&self.file(node));
+    }
+
+    /// Returns the configuration file of a node.
+    pub(super) fn file(&self, node: usize) -> PathBuf {
+        self.folder.join(format!("{}.toml", node + 1))
     }
 
     fn url(&self, node: usize, path: &str) -> String {

@@ -24,7 +24,7 @@ struct Datagrams;
 
 impl Kind for Datagrams {
     fn about(&self) -> About {
-        About { name: "filters", ..About::default() }
+        About { name: "filters", script: include_str!("page.js"), ..About::default() }
     }
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {

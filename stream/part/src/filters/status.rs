@@ -64,16 +64,22 @@ impl FilterStatus {
         self.failure.iter_mut().for_each(|failure| right.redact(failure));
     }
 
-    /// Prints the filter's lines of `stream status`.
-    pub(crate) fn show(&self) {
-        let Self { name, matched, unmatched, failed, lost, fragmented, ipv6, bypassed, .. } = self;
+    /// Returns the filter's main counts as one line.
+    pub(super) fn summary(&self) -> String {
+        let Self { name, matched, unmatched, lost, .. } = self;
         let effect = match &self.topic {
             _ if self.count_only => "; it only counts".to_owned(),
             Some(topic) => format!(", {lost} lost on the way to topic {topic}"),
             None => String::new(),
         };
         let matched = counted(matched, "datagram");
-        say(format_args!("filter {name}: {matched} matched, {unmatched} did not{effect}"));
+        format!("filter {name}: {matched} matched, {unmatched} did not{effect}")
+    }
+
+    /// Prints the filter's lines of `stream status`.
+    pub(crate) fn show(&self) {
+        let Self { failed, fragmented, ipv6, bypassed, .. } = self;
+        say(format_args!("{}", self.summary()));
         if fragmented + ipv6 + bypassed > 0 {
             say(format_args!(
                 "  passed unfiltered: {fragmented} in fragments, {ipv6} over IPv6, {bypassed} others"

@@ -47,13 +47,7 @@ pub(super) fn respond(
 
 /// Forwards an upstream response without caching it. Counts its bytes, and adds source frames to a 200 if the client has requested them.
 pub(super) fn pass(request: &Arc<ClientRequest>, response: Response, from: FetchedFrom) -> Response {
-    let (head, mut body) = response.into_parts();
-    if (from != FetchedFrom::Origin || !request.origin.is_own()) && !body.is_end_stream() {
-        let state = Arc::clone(&request.origin.state);
-        body = Body::new(body.inspect_frame(move |frame| {
-            state.metrics.count_relayed(frame.data_ref().map_or(0, Bytes::len));
-        }));
-    }
+    let (head, body) = response.into_parts();
     if request.with_sources && head.status == StatusCode::OK {
         let reader = Arc::clone(request);
         let framed = futures_util::TryStreamExt::map_ok(body.into_data_stream(), move |data| {

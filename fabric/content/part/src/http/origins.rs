@@ -17,7 +17,6 @@ use naming::{Digest, Name, Rack};
 use node_budget::Budget;
 use node_part::http::Peer;
 use node_part::metrics::Metrics;
-use node_part::report::Traffic;
 use node_part::tls::ClientCa;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use percent_encoding::percent_decode_str;
@@ -301,11 +300,11 @@ impl HttpOrigins {
         self.dialer.received()
     }
 
-    /// Adds the request and byte counts of all origins to `traffic`.
-    pub(crate) fn add_to(&self, traffic: &mut Traffic) {
-        traffic.origin_bytes += self.received();
-        let states = self.states.lock();
-        states.values().for_each(|state| state.metrics.add_to(traffic));
+    /// Returns the number of requests that bypassed the cache, by reason.
+    pub(crate) fn bypasses(&self) -> BTreeMap<String, u64> {
+        let mut bypasses = BTreeMap::new();
+        self.states.lock().values().for_each(|state| state.metrics.add_bypasses(&mut bypasses));
+        bypasses
     }
 
     /// Adds the metrics of each origin.

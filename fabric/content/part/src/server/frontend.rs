@@ -18,7 +18,6 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use node_budget::Counter;
 use node_part::http::{Peer, Repeated};
 use node_part::sampling::Sampling;
 use opentelemetry::trace::{FutureExt as _, TraceContextExt as _};
@@ -64,8 +63,6 @@ pub(crate) struct Frontend {
     pub(crate) logs_requests: AtomicBool,
     /// Whether `[content.tls]` has a `client_ca`.
     pub(crate) demands_certificates: AtomicBool,
-    /// Requests that were for no HTTP origin.
-    pub(crate) folder_requests: Counter,
     /// The port of the shared address.
     pub(crate) port: u16,
 }
@@ -252,7 +249,6 @@ impl Frontend {
 }
 
 async fn answer_file(frontend: &Frontend, request: &Parts, responses: Arc<Responses>) -> Response {
-    frontend.folder_requests.add(1);
     if !matches!(request.method, Method::GET | Method::HEAD) {
         let text = "files can only be read here: GET and HEAD\n";
         return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response();

@@ -246,6 +246,7 @@ impl Gathers {
             && !acks.is_enough()
         {
             writer.context.tracer.failed(gather.client, gather.slot, Outcome::Unavailable);
+            writer.client.count_failure(gather.slot, writer.context);
         }
         let failure = gather.failure.map(|(_, reply_bytes)| reply_bytes);
         let last: Cow<'static, [u8]> = match (failure, gather.merge) {

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use fabric_content::FetchedFrom;
 use fabric_web::Outcome;
-use node_budget::{Counter, Striped};
+use node_budget::Striped;
 use node_part::metrics::Metrics;
-use node_part::report::Traffic;
 use parking_lot::Mutex;
 
 use crate::responses::Responses;
@@ -16,8 +15,6 @@ use crate::responses::Responses;
 pub(crate) struct OriginMetrics {
     requests: Striped<Mutex<BTreeMap<Outcome, u64>>>,
     responses: Arc<Responses>,
-    /// Body bytes that other nodes have relayed to this node, and that this node has not cached.
-    relayed_bytes: Counter,
 }
 
 impl OriginMetrics {
@@ -35,11 +32,6 @@ impl OriginMetrics {
         self.responses.count_bytes(from, bytes);
     }
 
-    /// Counts bytes of a body that another node has relayed, and that is not cached here.
-    pub(crate) fn count_relayed(&self, bytes: usize) {
-        self.relayed_bytes.add(bytes as u64);
-    }
-
     /// Returns the number of requests for each outcome, summed over the counters of all threads.
     fn merged_requests(&self) -> BTreeMap<Outcome, u64> {
         let mut merged = BTreeMap::<Outcome, u64>::new();
@@ -51,13 +43,11 @@ impl OriginMetrics {
         merged
     }
 
-    /// Adds this origin's counts to `traffic`: requests, cache bypasses by reason, and bytes that other nodes have relayed.
-    pub(crate) fn add_to(&self, traffic: &mut Traffic) {
-        traffic.peer_bytes += self.relayed_bytes.get();
+    /// Adds the requests that bypassed the cache to `bypasses`, by reason.
+    pub(crate) fn add_bypasses(&self, bypasses: &mut BTreeMap<String, u64>) {
         for (outcome, count) in self.merged_requests() {
-            traffic.requests += count;
             if let Outcome::Bypass(reason) = outcome {
-                *traffic.bypasses.entry(reason.name().to_owned()).or_default() += count;
+                *bypasses.entry(reason.name().to_owned()).or_default() += count;
             }
         }
     }

@@ -98,7 +98,7 @@ fn later_slices_stay_with_their_owners_until_the_reader_is_near() {
     with_keys(POOLED, async |fleet, _| {
         let _paused = fleet.begin(0, 0..LENGTH).await;
         sleep(10 * SECOND).await;
-        let borrowed = fleet.world.nodes()[0].content.streamed_bytes();
+        let borrowed = fleet.world.nodes()[0].content.counters().nodes_bytes;
         assert!([0, TRANSFER_BYTES / CHUNK_LEN].contains(&(borrowed / CHUNK_LEN)), "{borrowed} bytes");
     });
 }

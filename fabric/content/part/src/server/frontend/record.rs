@@ -174,27 +174,29 @@ impl Record {
     fn count(&self, responses: &Responses, ending: Ending, duration: Duration) {
         responses.endings.add(ending);
         responses.durations.observe(duration);
+        let reason = || {
+            let reason = self.outcome.and_then(Outcome::reason);
+            reason.map(|reason| format!(" ({})", reason.name())).unwrap_or_default()
+        };
         match ending {
-            Ending::ServerError => responses.note_failure(|| {
-                let reason =
-                    self.outcome.and_then(Outcome::reason).map(|reason| format!(" ({})", reason.name()));
-                format!("the last one got {}{}", self.status.unwrap_or_default(), reason.unwrap_or_default())
-            }),
+            Ending::ServerError => responses
+                .note_failure(|| format!("the last one got {}{}", self.status.unwrap_or_default(), reason())),
+            _ if matches!(self.outcome, Some(Outcome::Stale(_))) => {
+                responses.note_failure(|| format!("the last one was served stale{}", reason()));
+            }
             Ending::Cut => responses.note_failure(|| "the body of the last one was truncated".to_owned()),
             Ending::GaveUp if duration >= GIVE_UP_WAIT && self.upload.is_none() => {
                 responses.note_failure(|| {
                     format!("the client of the last one gave up after {} s", duration.as_secs())
                 });
             }
-            Ending::Complete if self.has_body_of_origin() => responses.note_success(),
+            Ending::Complete if self.outcome != Some(Outcome::Hit) => {
+                responses
+                    .failures
+                    .note_response(self.bytes > 0 && self.outcome != Some(Outcome::Revalidated));
+            }
             _ => {}
         }
-    }
-
-    /// Whether the response proves that the origin delivers bodies.
-    fn has_body_of_origin(&self) -> bool {
-        self.bytes > 0
-            && !matches!(self.outcome, Some(Outcome::Hit | Outcome::Revalidated | Outcome::Stale(_)))
     }
 
     fn log(&self, Details { client, method, path, from, .. }: &Details, ending: Ending, duration: Duration) {

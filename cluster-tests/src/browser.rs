@@ -1,15 +1,24 @@
 //! Headless Chromium, driven by WebDriver (<https://www.w3.org/TR/webdriver2/>).
+#![allow(
+    clippy::unwrap_used,
+    clippy::missing_panics_doc,
+    reason = "a test that cannot drive its browser ends here"
+)]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_tests::loopback::{Service, free_address};
-use cluster_tests::wait::until_counting_pauses;
 use serde_json::{Value, json};
 
-use super::{fresh_directory, said};
+use crate::loopback::{Service, free_address};
+use crate::scratch::Scratch;
+use crate::wait::until_counting_pauses;
 
+/// WebDriver's code of the tab key.
+pub const TAB: &str = "\u{e004}";
+/// WebDriver's code of the enter key.
+pub const ENTER: &str = "\u{e007}";
 /// A browser starts slowly on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 const FLAGS: &str = "--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking \
@@ -19,17 +28,20 @@ const FLAGS: &str = "--headless --disable-gpu --disable-quic --no-first-run --di
 pub struct Browser {
     session: String,
     driver: Service,
-    folder: PathBuf,
+    folder: Scratch,
 }
 
 impl Browser {
+    /// Starts a browser with a window of 1200 by 900 pixels.
     pub fn start() -> Self {
-        let (folder, address) = (fresh_directory(), free_address().unwrap());
+        let address = free_address().unwrap();
+        let folder = Scratch::new(&format!("browser-{}", address.port())).unwrap();
         let port = format!("--port={}", address.port());
         let driver =
-            Service::start("chromedriver", &folder, address, &on_path("chromedriver"), &[&port]).unwrap();
+            Service::start("chromedriver", folder.path(), address, &on_path("chromedriver"), &[&port])
+                .unwrap();
         let mut flags: Vec<String> = FLAGS.split_whitespace().map(str::to_owned).collect();
-        flags.push(format!("--user-data-dir={}", folder.join("profile").display()));
+        flags.push(format!("--user-data-dir={}", folder.path().join("profile").display()));
         // With a pipe, the browser ends when its driver is killed.
         flags.push("--remote-debugging-pipe".to_owned());
         flags.extend(nix::unistd::geteuid().is_root().then(|| "--no-sandbox".to_owned()));
@@ -53,10 +65,12 @@ impl Browser {
         self.send("goog/cdp/execute", &json!({ "cmd": command, "params": parameters }))
     }
 
+    /// Loads a page.
     pub fn open(&self, url: &str) {
         self.send("url", &json!({ "url": url }));
     }
 
+    /// Sets the size of the tab in pixels.
     pub fn resize(&self, width: u64, height: u64) {
         let metrics = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
         self.devtools("Emulation.setDeviceMetricsOverride", &metrics);
@@ -95,6 +109,30 @@ impl Browser {
         self.wait(&format!("{}.every(piece => {text}.includes(piece))", json!(pieces)));
     }
 
+    /// Waits until an element has a table row that begins with `name`, and has the `figures` in the columns with these heads.
+    #[track_caller]
+    pub fn wait_for_row(&self, selector: &str, name: &str, figures: &[(&str, &str)]) {
+        let rows = format!("[...document.querySelectorAll({})]", json!(format!("{selector} tbody tr")));
+        let column = "[...row.closest('table').rows[0].cells].findIndex(cell => cell.textContent === head)";
+        self.wait(&format!(
+            "{rows}.some(row => row.cells[0].textContent === {} && {}.every(([head, text]) => row.cells[{column}]?.textContent === text))",
+            json!(name),
+            json!(figures)
+        ));
+    }
+
+    /// Clicks on the first element that matches a selector, with the mouse.
+    pub fn click(&self, selector: &str) {
+        let element = self.send("element", &json!({ "using": "css selector", "value": selector }));
+        let id = element.as_object().unwrap().values().next().unwrap().as_str().unwrap();
+        self.send(&format!("element/{id}/click"), &json!({}));
+    }
+
+    /// Loads the page again.
+    pub fn reload(&self) {
+        self.send("refresh", &json!({}));
+    }
+
     /// Presses a key for each character.
     pub fn press(&self, keys: &str) {
         let press = |key| ["keyDown", "keyUp"].map(|action| json!({ "type": action, "value": key }));
@@ -113,7 +151,7 @@ impl Browser {
     /// Writes what the tab shows to a PNG file.
     pub fn screenshot(&self, file: &Path) {
         let (image, encoded) =
-            (self.devtools("Page.captureScreenshot", &json!({})), self.folder.join("image"));
+            (self.devtools("Page.captureScreenshot", &json!({})), self.folder.path().join("image"));
         std::fs::write(&encoded, image["data"].as_str().unwrap()).unwrap();
         std::fs::write(file, Command::new("base64").arg("-d").arg(encoded).output().unwrap().stdout).unwrap();
     }
@@ -123,7 +161,6 @@ impl Drop for Browser {
     fn drop(&mut self) {
         _ = curl(&self.session).args(["-X", "DELETE"]).output();
         self.driver.kill();
-        _ = std::fs::remove_dir_all(&self.folder);
     }
 }
 
@@ -135,8 +172,13 @@ pub fn curl(url: &str) -> Command {
 }
 
 fn post(url: &str, body: &Value) -> Value {
-    let reply = said(curl(url).args(["--fail-with-body", "--data-raw", &body.to_string()]), 0);
-    serde_json::from_str::<Value>(&reply).unwrap()["value"].take()
+    let reply = curl(url).args(["--fail-with-body", "--data-raw", &body.to_string()]).output().unwrap();
+    assert!(
+        reply.status.success(),
+        "{url}: {}",
+        String::from_utf8_lossy(&[reply.stdout, reply.stderr].concat())
+    );
+    serde_json::from_slice::<Value>(&reply.stdout).unwrap()["value"].take()
 }
 
 fn on_path(program: &str) -> PathBuf {
