@@ -1,7 +1,7 @@
 //! The records in front of a real store.
 
 use axum::http::{Method, StatusCode, header};
-use fabric_store::{DiskSettings, Settings, Store};
+use fabric_store::{DiskSettings, Settings, Store, Tier};
 use fabric_web::Part;
 use naming::Digest;
 
@@ -30,9 +30,8 @@ async fn a_key_is_new_only_while_the_disk_has_nothing_below_it() {
     }
 }
 
-#[tokio::test]
-async fn a_node_without_a_disk_finds_a_record_and_its_body_in_memory() {
-    let store = Store::open(Settings { memory: 1 << 20, disks: Vec::new() }).await.unwrap();
+/// Returns a request, and the record of a response with a body of four bytes.
+fn small_file() -> (Request, Arc<Record>) {
     let request = Request {
         method: Method::GET,
         path: "/a".to_owned(),
@@ -47,6 +46,33 @@ async fn a_node_without_a_disk_finds_a_record_and_its_body_in_memory() {
     let headers = headers.map(|(name, value)| (name, value.parse().unwrap())).into_iter().collect();
     let body = Part::of(StatusCode::OK, &headers).unwrap().body;
     let record = Arc::new(Record::new(&request, body, StatusCode::OK, &headers).unwrap());
+    (request, record)
+}
+
+#[tokio::test]
+async fn the_load_of_a_record_also_reads_its_short_body() {
+    let folder = tempfile::tempdir().unwrap();
+    let disks = vec![DiskSettings::new(folder.path().to_owned(), 1 << 30)];
+    let store = Store::open(Settings { memory: 0, disks }).await.unwrap();
+    let (request, record) = small_file();
+    let body = record.object.chunk(0).unwrap();
+    let records = Records::new(Arc::new(store.clone()), WallClock::SYSTEM);
+    records.insert(&request, &record, Instant::now()).await;
+    store.put(body.clone(), Chunk::of("body"), Keep::Disk);
+    while store.is_in_memory(body.as_name()) {
+        tokio::task::yield_now().await;
+    }
+    records.forget_all();
+    assert!(records.lookup(&request).await.is_some());
+    // A closed store runs no further job.
+    store.close().await;
+    assert_eq!(store.get(body.as_name()).await, Some((Chunk::of("body"), Tier::Disk)));
+}
+
+#[tokio::test]
+async fn a_node_without_a_disk_finds_a_record_and_its_body_in_memory() {
+    let store = Store::open(Settings { memory: 1 << 20, disks: Vec::new() }).await.unwrap();
+    let (request, record) = small_file();
     let records = Records::new(Arc::new(store.clone()), WallClock::SYSTEM);
     records.insert(&request, &record, Instant::now()).await;
     for has_body in [false, true] {
