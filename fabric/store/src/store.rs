@@ -32,6 +32,9 @@ const POLL: Duration = Duration::from_millis(10);
 /// A [borrowed](Keep::Borrowed) chunk gets a copy on disk when it has been fetched so often.
 const FETCHES_FOR_COPY: u8 = 3;
 
+/// Maximum time that one chunk waits for a slow disk. Peers and clients would take a longer silence for a failure.
+const MAX_WRITE_WAIT: Duration = Duration::from_secs(4);
+
 /// The old process of an upgrade keeps chunks in this fraction of a memory limit.
 const HANDED_OVER_DIVISOR: u64 = 10;
 
@@ -229,8 +232,12 @@ impl Store {
     }
 
     /// Waits until the disk can take a further chunk. Callers get their turns in order, and so share the disk's speed. Does not wait for
-    /// a disk that is bypassed, or has taken nothing for two seconds.
+    /// a disk that is bypassed, or has taken nothing for two seconds, and never waits longer than four seconds.
     pub async fn writable(&self) {
+        _ = tokio::time::timeout(MAX_WRITE_WAIT, self.take_write_turn()).await;
+    }
+
+    async fn take_write_turn(&self) {
         let _turn = self.0.write_turn.lock().await;
         // Small files never wait, so the backlog may never end. A turn therefore also ends once a full chunk's worth has left it.
         let enough = self.0.late.names().accepted_bytes() + MAX_CHUNK as u64;

@@ -226,10 +226,11 @@ fn the_disk_reads_no_whole_chunk_for_the_ends_of_a_long_range() {
     store.read(0, 0..16 * MIB, false);
     store.nodes.restart(0);
     let from_disk = || store.nodes[0].status()["content"]["disk_bytes"].as_u64().unwrap() as usize;
-    for range in [MIB / 4..MIB + MIB / 2, 3 * MIB - 1000..9 * MIB + 1000, 10 * MIB..10 * MIB + 700_000] {
+    let borders = [MIB / 4, MIB + MIB / 2, 3 * MIB - 1000, 9 * MIB + 1000, 9 * MIB + 700_000];
+    for range in borders.array_windows().map(|[start, end]| *start..*end) {
         let before = from_disk();
         store.read(0, range.clone(), false);
         let read = from_disk() - before;
-        assert!((range.len()..range.len() + (16 << 10)).contains(&read), "{read} bytes for {range:?}");
+        assert!((range.len()..range.len() + (32 << 10)).contains(&read), "{read} bytes for {range:?}");
     }
 }

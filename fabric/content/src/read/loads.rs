@@ -23,6 +23,8 @@ const BACKLOG: usize = 32;
 const MAX_COUNTED: usize = 1024;
 /// The bytes that a short read costs the drive beside its own.
 const READ_OVERHEAD: usize = 16 << 10;
+/// The store reads a longer range into the buffer of a full chunk.
+const MAX_SHORT_BUFFER: usize = 64 << 10;
 
 type Load = Shared<BoxFuture<'static, Option<(Chunk, FetchedFrom)>>>;
 
@@ -55,7 +57,7 @@ impl Loads {
     }
 
     /// Returns a new entry with a `range` of the `len` bytes of data in an entry on disk. `None`: the whole entry is to be loaded.
-    /// That is also so once short reads have cost as much as that, so that hot entries reach the memory.
+    /// That is also so once earlier reads of its parts have cost as much as that, so that hot entries reach the memory.
     /// With `may_have_grown`, the entry may have less data than `len`, as that of an HDFS block before an append.
     pub(super) async fn excerpt(
         &self,
@@ -64,12 +66,14 @@ impl Loads {
         len: usize,
         may_have_grown: bool,
     ) -> Option<Chunk> {
-        let spent = self.spent.remove(&name).map_or(0, |(_, spent)| spent) + range.len() + READ_OVERHEAD;
-        if spent >= len || self.store.is_in_memory(name.as_name()) {
+        let spent = self.spent.remove(&name).map_or(0, |(_, spent)| spent);
+        let cost = range.len() + READ_OVERHEAD;
+        if spent.max(cost) >= len || self.store.is_in_memory(name.as_name()) {
             return None;
         }
-        self.spent.insert(name.clone(), spent);
-        let _permit = self.lane.acquire(range.len() as u64).await;
+        self.spent.insert(name.clone(), spent + cost);
+        let buffer_len = if range.len() > MAX_SHORT_BUFFER { CHUNK_LEN } else { range.len() as u64 };
+        let _permit = self.lane.acquire(buffer_len).await;
         let read = |range| self.store.excerpt(name.as_name(), range);
         cut(read, range, len, may_have_grown).await
     }
