@@ -175,6 +175,13 @@ impl Transfer {
         Ok(run)
     }
 
+    /// Whether the transfer is widened, and no reader wants its bytes from `position` on. They are not worth a further request.
+    fn has_only_extra_bytes(&self, position: u64) -> bool {
+        self.read.is_widened(&self.range)
+            && position >= self.read.resolved.range.end
+            && self.progress.fastest().is_none()
+    }
+
     /// Reopens a closed run, discards a chunk of unwanted bytes, or receives the fragment `range`.
     async fn take(
         &self,
@@ -185,6 +192,7 @@ impl Transfer {
     ) -> Result<Event, Stop> {
         let broken = Event::Failed(RunError::Broken(Fault::BrokeOff));
         let event = match run.body {
+            Body::Closed if self.has_only_extra_bytes(run.rest.start) => return Err(Stop::Unwanted),
             Body::Closed => {
                 *run = self.request(run.rest.start, retries).await?;
                 Event::Progressed

@@ -143,16 +143,19 @@ impl RangeFetcher {
         Ok(self.run_from(fetched, sent, range.start, is_whole_stripe || honors_range))
     }
 
-    /// Sends the `headers` of a probe for `gap` to the nearest source that has this version.
-    /// This is the first request for its client, so the origin's response or error is final, as it is with direct access.
+    /// Sends the `headers` of a probe for `gap` to the nearest source. The origin's response or error is final, as it is with direct access.
+    ///
+    /// The request names no version, because the selected one may be outdated. A peer then asks the origin before it promises bytes that it lacks.
     pub(super) async fn probe(&self, gap: Range<u64>, headers: &HeaderMap) -> Result<Fetched, UpstreamError> {
-        let outgoing = self.outgoing(headers);
+        let unchanged = OutgoingRequest::unchanged(&self.request, Role::Client);
+        let outgoing = OutgoingRequest { headers, by_name: ByName::Any, ..unchanged };
         let start = gap.start;
         let send = |attempt: Attempt| async move {
             let peer = attempt.node();
             let fetched = self.cache.upstream.send_attempt(outgoing, attempt).await?;
             if let Some(node) = peer
                 && fetched.response.status().is_success()
+                && !fetched.evidence(self.request.arrival()).is_confirmed()
                 && self.bytes_around(&fetched, start).is_none()
             {
                 let error = UpstreamError::Peer { node, error: "it does not have the gap".into() };
@@ -163,15 +166,15 @@ impl RangeFetcher {
         self.sources(start).open(Need::Range(gap), &mut Retries::only_failover(), None, send).await
     }
 
-    /// Returns a request for more bytes of the selected version. It names that version, so that a peer can serve it without revalidating.
-    fn outgoing<'a>(&'a self, headers: &'a HeaderMap) -> OutgoingRequest<'a> {
-        let by_name = ByName::Version(self.selection.record.body.version());
-        OutgoingRequest { headers, by_name, ..OutgoingRequest::unchanged(&self.request, Role::Client) }
-    }
-
-    /// Continues the download at the source of one attempt.
+    /// Requests more bytes of the selected version. The request names that version, so that a peer can serve it without revalidating.
     async fn send(&self, headers: &HeaderMap, attempt: &Attempt) -> Result<Fetched, AttemptError<ReadError>> {
-        let outgoing = OutgoingRequest { is_continuation: true, ..self.outgoing(headers) };
+        let by_name = ByName::Version(self.selection.record.body.version());
+        let outgoing = OutgoingRequest {
+            headers,
+            by_name,
+            is_continuation: true,
+            ..OutgoingRequest::unchanged(&self.request, Role::Client)
+        };
         let sent = self.cache.upstream.send_attempt(outgoing, attempt.clone()).await;
         sent.map_err(|AttemptError { error, remedy }| AttemptError {
             error: OriginError::Unavailable(error.to_string()).into(),

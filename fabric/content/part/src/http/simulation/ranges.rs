@@ -197,6 +197,34 @@ fn a_widened_range_does_not_wait_for_the_extra_bytes_and_the_next_ones_join_it()
     });
 }
 
+#[test]
+fn extra_bytes_that_nobody_waits_for_are_not_requested_again() {
+    with_keys(LIFETIMES, async |fleet, _| {
+        fleet.server.put(PATH, File::with_lifetime(LENGTH));
+        let start = 8 * CHUNK_LEN;
+        begin(fleet, 0, &(0..start), None).await.finish().await;
+        fleet.server.set_script(|_| Behavior::ResetAfter(2 * CHUNK_LEN));
+        begin(fleet, 0, &(start..start + STEP), None).await.finish().await;
+        sleep(10 * SECOND).await;
+        assert_eq!(fleet.server.requests(), 1);
+    });
+}
+
+/// The widened request reaches the end of the file, so the peer takes it for a seek, whose gaps it would request only later.
+#[test]
+fn a_peer_promises_no_extra_bytes_of_a_version_that_is_gone() {
+    with_keys(LIFETIMES, async |fleet, _| {
+        fleet.server.put(PATH, File::with_lifetime(CHUNK_LEN));
+        begin(fleet, 2, &(0..5 * STEP), None).await.finish().await;
+        fleet.server.change(PATH);
+        let began = Instant::now();
+        for range in consecutive(0..CHUNK_LEN) {
+            begin(fleet, 0, &range, None).await.finish_any_version().await;
+        }
+        assert!(began.elapsed() < 2 * SECOND, "{:?}", began.elapsed());
+    });
+}
+
 /// The versions of a file that changes while it is read.
 struct Versions {
     /// The time for which a replaced version may still be served.
