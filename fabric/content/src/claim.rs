@@ -37,7 +37,8 @@ impl Source {
 pub struct Demand {
     /// The names under which the directory may list the object. The first one selects the arbiter and the tree.
     pub names: Vec<Name>,
-    /// Whether the two stripes may come from different nodes.
+    /// Whether the two stripes may come from different nodes, because the node probably reads the whole object. Otherwise the arbiter
+    /// allows that only if nodes request the same large ranges.
     pub may_stripe: bool,
     /// The node through which this one reaches the origin, such as the node that has a folder.
     pub origin_node: Option<NodeId>,

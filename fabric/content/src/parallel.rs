@@ -1,7 +1,10 @@
 //! Decides when a download uses further connections to its origin.
 //!
-//! CDNs and object stores limit each connection. So a download that waits for a slow one splits its rest into parts. If the first
-//! connection then slows down in proportion, the link is the limit, and the origin's downloads stay whole for a while.
+//! CDNs and object stores limit each connection. But on a full link, further connections only delay the bytes that readers and children
+//! want next. So a download that waits for a slow connection first opens a single further one, the *probe*. The origin's
+//! [`ConnectionLimit`] remembers the result: for a while, its downloads are either split at once, or stay whole.
+
+mod meter;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,23 +14,22 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::chunk::CHUNK_LEN;
+pub use meter::{Finding, Meter, ProbeProgress};
 
 /// Maximum number of connections into which one is split.
-const MAX_PARTS: u64 = 8;
+pub(crate) const MAX_PARTS: u64 = 8;
 /// Minimum length of a part.
 const MIN_PART: u64 = 4 * CHUNK_LEN;
-/// Minimum rest of a download that is split. The first connection is closed early, and its bytes in flight are wasted.
-const MIN_REST: u64 = 32 * CHUNK_LEN;
-/// Minimum seconds that the parts would take over the one connection. New connections need some round trips to become fast.
-const MIN_REST_S: u64 = 3;
+/// Minimum length of a download that is split. The first connection is closed early, and its bytes in flight are wasted.
+pub(crate) const MIN_DOWNLOAD: u64 = 16 * CHUNK_LEN;
+/// Minimum time that the parts would take over the one connection. New connections need some round trips to become fast.
+const MIN_SPLIT_TIME: Duration = Duration::from_millis(500);
+/// Minimum time that the rest would take over the one connection, for a probe. Each of the two must last for a few samples.
+const MIN_PROBE_TIME: Duration = Duration::from_millis(1500);
 /// Maximum bytes per second of a connection that is split. Parts wait on the disk, which would hold up faster ones.
 const MAX_THROUGHPUT: u64 = 150 << 20;
-/// Minimum time over which throughput is measured.
-const SAMPLE: Duration = Duration::from_millis(250);
-/// Slow samples in a row after which a split counts as useless.
-const SLOW_SAMPLES: u32 = 3;
-/// How long an origin's downloads stay whole after a useless split.
-const SUSPENSION: Duration = Duration::from_secs(300);
+/// How long the result of a probe or of a split holds for the other downloads of the origin.
+const VERDICT_TTL: Duration = Duration::from_secs(300);
 /// After a 429 or a 503, the limit grows by one connection in this time.
 const RECOVERY: Duration = Duration::from_secs(10);
 
@@ -41,13 +43,31 @@ struct State {
     used: u64,
     /// The time of the last 429 or 503, and the limit after it.
     backoff: Option<(Instant, u64)>,
-    suspended_until: Option<Instant>,
+    /// The last result of a probe or of a split, with its time.
+    verdict: Option<(Instant, Verdict)>,
+    has_probe: bool,
+}
+
+/// The bottleneck between the node and an origin.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    /// Each connection carries about so many bytes per second.
+    Connection(u64),
+    Link,
 }
 
 /// The right to one further connection, until it is dropped.
 pub struct Slot(ConnectionLimit);
 
+/// The right to probe an origin, until it is dropped. Two probes at once would spoil each other's measurement.
+pub struct ProbePermit(ConnectionLimit);
+
 impl State {
+    fn verdict(&self, now: Instant) -> Option<Verdict> {
+        let (at, verdict) = self.verdict?;
+        (now < at + VERDICT_TTL).then_some(verdict)
+    }
+
     fn limit(&self, now: Instant) -> u64 {
         let recovered = |(at, limit): (Instant, u64)| limit + (now - at).as_secs() / RECOVERY.as_secs();
         self.backoff.map_or(self.max, recovered).min(self.max)
@@ -80,13 +100,18 @@ impl ConnectionLimit {
         state.limit(now).saturating_sub(state.used)
     }
 
-    /// Notes a 429 or a 503. The limit falls to half of the connections in use. If there are none, they are not the cause, and
-    /// the limit stays.
+    /// Notes a 429 or a 503. The limit falls to half of the connections in use. If there are none but a probe, they are
+    /// probably not the cause, and the limit stays.
     pub fn back_off(&self, now: Instant) {
         let mut state = self.state();
-        if state.used > 0 {
+        if state.used > u64::from(state.has_probe) {
             state.backoff = Some((now, state.limit(now).min(state.used / 2)));
         }
+    }
+
+    /// Notes that a probe itself has got a 429 or a 503. The origin gets no further connection until the limit has grown again.
+    pub fn note_throttled_probe(&self, now: Instant) {
+        self.state().backoff = Some((now, 0));
     }
 
     /// Returns the number of slots in use.
@@ -94,17 +119,69 @@ impl ConnectionLimit {
         self.state().used
     }
 
-    /// Notes that a split has not made a download faster.
+    /// Notes that a probe has made a download faster, whose connection had this `throughput` in bytes per second.
+    pub fn note_useful(&self, now: Instant, throughput: u64) {
+        self.state().verdict = Some((now, Verdict::Connection(throughput)));
+    }
+
+    /// Returns the bytes per second of one connection, if a recent probe has shown that further ones help.
+    pub fn connection_throughput(&self, now: Instant) -> Option<u64> {
+        match self.state().verdict(now)? {
+            Verdict::Connection(throughput) => Some(throughput),
+            Verdict::Link => None,
+        }
+    }
+
+    /// Notes that a probe or a split has not made a download faster.
     pub fn suspend(&self, now: Instant) {
-        self.state().suspended_until = Some(now + SUSPENSION);
+        self.state().verdict = Some((now, Verdict::Link));
     }
 
     /// Whether a recent split was useless. Parts that are under way should then leave the link to their readers' next bytes.
     pub fn is_suspended(&self, now: Instant) -> bool {
-        self.state().suspended_until.is_some_and(|until| now < until)
+        self.state().verdict(now) == Some(Verdict::Link)
     }
 
-    /// Returns the parts of `rest` that further connections should fetch. The present connection keeps the bytes before them.
+    /// Returns how many bytes at the start of `rest` may be fetched at once. `None` if further connections would not gain `min_time`.
+    ///
+    /// `room` is the number of bytes that can wait in the cache.
+    fn window(
+        &self,
+        now: Instant,
+        rest: &Range<u64>,
+        throughput: u64,
+        room: u64,
+        min_time: Duration,
+    ) -> Option<u64> {
+        if throughput > MAX_THROUGHPUT || self.is_suspended(now) {
+            return None;
+        }
+        // Other split downloads need room too.
+        let window = (rest.end - rest.start).min(room / (1 + self.used() / (MAX_PARTS - 1)));
+        let min_bytes = (throughput as f64 * min_time.as_secs_f64()) as u64;
+        (window >= min_bytes.max(2 * MIN_PART)).then_some(window)
+    }
+
+    /// Returns the end of `rest` that a probe should fetch. It is the last of the [parts](Self::parts), but lasts a second if it can.
+    pub fn probe(
+        &self,
+        now: Instant,
+        rest: &Range<u64>,
+        throughput: u64,
+        room: u64,
+    ) -> Option<(Range<u64>, Slot, ProbePermit)> {
+        let window = self.window(now, rest, throughput, room, MIN_PROBE_TIME)?;
+        let slot = self.try_acquire(now)?;
+        if std::mem::replace(&mut self.state().has_probe, true) {
+            return None;
+        }
+        let len = (window / MAX_PARTS).max(throughput).clamp(MIN_PART, window / 2);
+        let start = (rest.start + window - len) / CHUNK_LEN * CHUNK_LEN;
+        Some((start..rest.end, slot, ProbePermit(self.clone())))
+    }
+
+    /// Returns at most `max_parts` parts of `rest` that further connections should fetch. The present connection keeps the bytes
+    /// before them.
     ///
     /// `room` is the number of bytes that can wait in the cache. The last part also has all that lies beyond them.
     pub fn parts(
@@ -113,18 +190,11 @@ impl ConnectionLimit {
         rest: &Range<u64>,
         throughput: u64,
         room: u64,
+        max_parts: u64,
     ) -> Vec<(Range<u64>, Slot)> {
-        let len = rest.end - rest.start;
-        if throughput > MAX_THROUGHPUT || len < MIN_REST || self.is_suspended(now) {
-            return Vec::new();
-        }
-        // Other split downloads need room too.
-        let ahead = len.min(room / (1 + self.used() / (MAX_PARTS - 1)));
-        if ahead < throughput * MIN_REST_S {
-            return Vec::new();
-        }
+        let Some(ahead) = self.window(now, rest, throughput, room, MIN_SPLIT_TIME) else { return Vec::new() };
         let slots: Vec<Slot> =
-            (1..MAX_PARTS.min(ahead / MIN_PART)).map_while(|_| self.try_acquire(now)).collect();
+            (0..max_parts.min(ahead / MIN_PART - 1)).map_while(|_| self.try_acquire(now)).collect();
         let count = slots.len() as u64 + 1;
         let border = |index: u64| {
             if index == count {
@@ -143,61 +213,9 @@ impl Drop for Slot {
     }
 }
 
-/// The meaning of a connection's last sample.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Finding {
-    /// The download waits for this connection, which carries so many bytes per second.
-    Waits(u64),
-    /// The connection was split, and all parts together are hardly faster than it was alone.
-    SplitIsUseless,
-}
-
-/// Measures the throughput of one connection.
-#[derive(Default)]
-pub struct Meter {
-    /// The start of the sample. The first chunk is left out, because TCP starts slowly.
-    began: Option<Instant>,
-    bytes: u64,
-    waited: Duration,
-    /// The throughput in the sample before.
-    previous: u64,
-    /// After a split, the throughput below which that was useless.
-    floor: Option<u64>,
-    slow_samples: u32,
-}
-
-impl Meter {
-    /// Notes a chunk of so many `bytes`, for which the download has `waited` until `now`.
-    pub fn observe(&mut self, now: Instant, bytes: u64, waited: Duration) -> Option<Finding> {
-        let Some(began) = self.began else {
-            self.began = Some(now);
-            return None;
-        };
-        (self.bytes, self.waited) = (self.bytes + bytes, self.waited + waited);
-        let time = now - began;
-        if time < SAMPLE {
-            return None;
-        }
-        let (throughput, is_bottleneck) =
-            ((self.bytes as f64 / time.as_secs_f64()) as u64, self.waited >= time * 3 / 4);
-        (self.began, self.bytes, self.waited) = (Some(now), 0, Duration::ZERO);
-        // A connection that still speeds up may not need any help.
-        let is_steady = throughput <= std::mem::replace(&mut self.previous, throughput) / 4 * 5;
-        let Some(floor) = self.floor else {
-            return (is_bottleneck && is_steady).then_some(Finding::Waits(throughput));
-        };
-        self.slow_samples = if is_bottleneck && throughput < floor { self.slow_samples + 1 } else { 0 };
-        (self.slow_samples == SLOW_SAMPLES).then_some(Finding::SplitIsUseless)
-    }
-
-    /// Notes that the connection cannot be split. It has no more findings.
-    pub fn stop(&mut self) {
-        self.floor = Some(0);
-    }
-
-    /// Notes that the connection, which had this `throughput`, is now one of so many `connections`.
-    pub fn split(&mut self, throughput: u64, connections: usize) {
-        *self = Self { floor: Some(throughput * 3 / 2 / connections as u64), ..Self::default() };
+impl Drop for ProbePermit {
+    fn drop(&mut self) {
+        self.0.state().has_probe = false;
     }
 }
 
@@ -213,8 +231,8 @@ mod tests {
     proptest! {
         #[test]
         fn parts_cover_the_end_of_the_rest_once(start in 0..1_u64 << 40, len in 0..1_u64 << 30, room in 0..1_u64 << 30, max in 0..12_u64) {
-            let parts = ConnectionLimit::new(max).parts(Instant::now(), &(start..start + len), MIB, room);
-            prop_assert_eq!(parts.is_empty(), max == 0 || len < MIN_REST || room < 2 * MIN_PART);
+            let parts = ConnectionLimit::new(max).parts(Instant::now(), &(start..start + len), MIB, room, 7);
+            prop_assert_eq!(parts.is_empty(), max == 0 || len.min(room) < 2 * MIN_PART);
             let mut end = start + len;
             for (part, _) in parts.iter().rev() {
                 prop_assert!(part.end == end && part.start < end && part.start.is_multiple_of(MIB));
@@ -227,29 +245,26 @@ mod tests {
     #[test]
     fn the_limit_halves_after_a_refusal_and_recovers() {
         let (limit, now) = (ConnectionLimit::new(32), Instant::now());
-        let parts = |after| limit.parts(now + after, &(0..1 << 30), MIB, u64::MAX);
+        let parts = |after| limit.parts(now + after, &(0..1 << 30), MIB, u64::MAX, 7);
         let refused = parts(Duration::ZERO);
         refused.iter().for_each(|_| limit.back_off(now));
         drop(refused);
         assert_eq!([0, 1, 100].map(|periods| parts(RECOVERY * periods).len()), [3, 4, 7]);
         limit.suspend(now);
-        assert_eq!([SUSPENSION - SECOND, SUSPENSION].map(|after| parts(after).len()), [0, 7]);
+        assert_eq!([VERDICT_TTL - SECOND, VERDICT_TTL].map(|after| parts(after).len()), [0, 7]);
     }
 
     #[test]
-    fn a_slow_client_causes_no_split_and_a_full_link_ends_one() {
-        let (mut meter, mut now) = (Meter::default(), Instant::now());
-        let mut findings = |meter: &mut Meter, bytes, waited| {
-            [(); 3].map(|()| {
-                now += SECOND;
-                meter.observe(now, bytes, waited)
-            })
-        };
-        assert_eq!(findings(&mut meter, 8 * MIB, SECOND / 2), [None; 3]);
-        assert_eq!(findings(&mut meter, 8 * MIB, SECOND), [Some(Finding::Waits(8 * MIB)); 3]);
-        assert_eq!(findings(&mut meter, 16 * MIB, SECOND)[0], None);
-        meter.split(8 * MIB, 8);
-        assert_eq!(findings(&mut meter, 4 * MIB, SECOND), [None; 3]);
-        assert_eq!(findings(&mut meter, MIB, SECOND), [None, None, Some(Finding::SplitIsUseless)]);
+    fn an_origin_has_one_probe_at_a_time_and_its_success_expires() {
+        let (limit, now) = (ConnectionLimit::new(32), Instant::now());
+        let probe = || limit.probe(now, &(0..64 * MIB), MIB, u64::MAX);
+        let first = probe().unwrap();
+        assert_eq!(first.0, 56 * MIB..64 * MIB);
+        assert!(probe().is_none());
+        drop(first);
+        assert!(probe().is_some());
+        limit.note_useful(now, MIB);
+        let known = [VERDICT_TTL - SECOND, VERDICT_TTL].map(|after| limit.connection_throughput(now + after));
+        assert_eq!(known, [Some(MIB), None]);
     }
 }

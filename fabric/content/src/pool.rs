@@ -110,7 +110,8 @@ impl Placement {
         if self.is_direct || range.end - range.start < MIN_SPAN {
             return None;
         }
-        let query = Query { names: vec![self.key.clone()], range, is_new_read: true, is_pooled: true };
+        let names = vec![self.key.clone()];
+        let query = Query { names, range, is_new_read: true, is_pooled: true, may_stripe: false };
         let location = self.routes.send_query(owner, &query).await?;
         location.node().filter(|parent| !self.routes.backed_off().contains(parent))
     }

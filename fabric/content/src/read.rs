@@ -46,6 +46,7 @@ use futures_util::future::BoxFuture;
 use crate::chunk::CHUNK_LEN;
 use crate::parallel::ConnectionLimit;
 use crate::sources::{Attempt, AttemptError, Need, OriginBudget, Retries, Sources};
+use crate::span::is_part;
 use crate::{Content, FetchedFrom, Object, OriginError, Stripe};
 use download::Download;
 pub use download::Downloads;
@@ -288,11 +289,32 @@ impl Read {
         stripe: Option<Stripe>,
         retries: &mut Retries<'_, ReadError>,
     ) -> Result<Run, ReadError> {
-        let upstream = self.upstream()?;
         let need = match stripe {
             Some(stripe) => Need::Stripe(range.clone(), stripe),
             None => Need::Range(range.clone()),
         };
+        self.open_for(need, range, retries).await
+    }
+
+    /// Opens the first run of a new transfer of plain bytes. It may have only one stripe, even if the reader wants both.
+    async fn open_gap(
+        &self,
+        gap: Range<u64>,
+        retries: &mut Retries<'_, ReadError>,
+    ) -> Result<Run, ReadError> {
+        match self.resolved.stripe {
+            None => self.open_for(Need::Part(gap.clone()), gap, retries).await,
+            stripe => self.open(gap, stripe, retries).await,
+        }
+    }
+
+    async fn open_for(
+        &self,
+        need: Need,
+        range: Range<u64>,
+        retries: &mut Retries<'_, ReadError>,
+    ) -> Result<Run, ReadError> {
+        let upstream = self.upstream()?;
         let last_resort = self.download.first_peer.get().copied();
         let send = |attempt| upstream.open(range.clone(), attempt);
         let run = Box::pin(upstream.sources(range.start).open(need, retries, last_resort, send)).await?;
@@ -314,10 +336,17 @@ impl Read {
 
     /// Returns the gap at the start of `range`.
     async fn gap(&self, range: Range<u64>) -> Range<u64> {
-        if self.keep() == Keep::Memory {
+        if self.keep() == Keep::Memory || self.comes_in_stripes(&range) {
             return range;
         }
         range.start..self.content.objects().gap_end(self.preferred_object(), self.first_slice(range)).await
+    }
+
+    /// Whether plain bytes come from two peers. One request then fetches all gaps that the chunks of the other stripe have left.
+    fn comes_in_stripes(&self, range: &Range<u64>) -> bool {
+        !self.is_framed()
+            && is_part(range)
+            && self.upstream().is_ok_and(|upstream| upstream.sources(range.start).is_split())
     }
 
     async fn check(&self, fragment: &Fragment) -> Result<(), ReadError> {

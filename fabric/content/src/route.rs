@@ -346,10 +346,11 @@ impl Route {
         self.0.follower().source(stripe).and_then(Source::node).is_some()
     }
 
-    /// Whether the two stripes come from different peers.
-    pub(crate) fn is_split(&self) -> bool {
+    /// Returns the source of each stripe, if both are peers.
+    pub(crate) fn parents(&self) -> Option<[NodeId; 2]> {
         let follower = self.0.follower();
-        matches!(Stripe::BOTH.map(|stripe| follower.source(stripe)?.node()), [Some(even), Some(odd)] if even != odd)
+        let [even, odd] = Stripe::BOTH.map(|stripe| follower.source(stripe)?.node());
+        Some([even?, odd?])
     }
 
     /// Names the object for people. `choose` gets the present label, and returns the new one.

@@ -90,6 +90,9 @@ pub enum Need {
     Whole,
     /// All bytes of a range.
     Range(Range<u64>),
+    /// Like [`Self::Range`], for a caller that can request a second stripe by itself. If the range is a part of a crowd's download, the
+    /// request is only for the stripe of its first byte.
+    Part(Range<u64>),
     /// One stripe of a range. The origin sends both.
     Stripe(Range<u64>, Stripe),
 }
@@ -219,6 +222,14 @@ impl Sources {
             Layout::Tree(route) => route.source(stripe).await == Source::Origin,
             Layout::Owners(_) => false,
         }
+    }
+
+    /// Whether the two stripes come from different peers, neither of which waits for this read.
+    pub(crate) fn is_split(&self) -> bool {
+        let parents = self.route().and_then(Route::parents);
+        parents.is_some_and(|[even, odd]| {
+            even != odd && !self.requester.hops.contains(&even) && !self.requester.hops.contains(&odd)
+        })
     }
 
     fn route(&self) -> Option<&Route> {

@@ -14,6 +14,14 @@ use crate::claim::{Malformed, Source, WireSource, decode_names};
 /// The shortest span. A shorter range follows the tree, and is looked up only if it is a gap, or if holders have lacked bytes.
 pub const MIN_SPAN: u64 = 2 * CHUNK_LEN;
 
+/// The longest part that common clients request in order to read all of it.
+pub const MAX_PART_BYTES: u64 = 64 * CHUNK_LEN;
+
+/// Whether a range has the length of a *part*: one of the spans in which a client downloads a large object.
+pub(crate) fn is_part(range: &Range<u64>) -> bool {
+    (MIN_SPAN..=MAX_PART_BYTES).contains(&range.end.saturating_sub(range.start))
+}
+
 /// Asks the arbiter where a node should get a large byte range. The answer is a [`Location`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
@@ -25,6 +33,8 @@ pub struct Query {
     pub is_new_read: bool,
     /// Whether the receiver [owns](crate::pool) the range, and is only asked for a parent.
     pub is_pooled: bool,
+    /// Whether the node accepts different sources for the two stripes, if other nodes want the range too.
+    pub may_stripe: bool,
 }
 
 /// The sources of a span. The default is the tree alone.
@@ -60,6 +70,8 @@ struct WireQuery {
     is_new_read: bool,
     #[prost(bool, tag = "5")]
     is_pooled: bool,
+    #[prost(bool, tag = "6")]
+    may_stripe: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -80,6 +92,7 @@ impl Query {
             end: self.range.end,
             is_new_read: self.is_new_read,
             is_pooled: self.is_pooled,
+            may_stripe: self.may_stripe,
         }
         .encode_to_vec()
     }
@@ -89,10 +102,10 @@ impl Query {
     /// # Errors
     /// If the bytes are no query.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let WireQuery { names, start, end, is_new_read, is_pooled } =
+        let WireQuery { names, start, end, is_new_read, is_pooled, may_stripe } =
             WireQuery::decode(bytes).or(Err(Malformed))?;
         let range = (start < end).then_some(start..end).ok_or(Malformed)?;
-        Ok(Self { names: decode_names(&names)?, range, is_new_read, is_pooled })
+        Ok(Self { names: decode_names(&names)?, range, is_new_read, is_pooled, may_stripe })
     }
 }
 
@@ -131,6 +144,7 @@ mod tests {
                 range: random.u64(..end)..end,
                 is_new_read: random.bool(),
                 is_pooled: random.bool(),
+                may_stripe: random.bool(),
             };
             let peer =
                 NodeId::new(random.u64(..3)).map(if random.bool() { Source::Holder } else { Source::Parent });

@@ -27,6 +27,12 @@ impl Stripe {
         self as usize
     }
 
+    /// Returns the stripe with the chunks in between.
+    #[must_use]
+    pub fn other(self) -> Self {
+        Self::BOTH[1 - self.index()]
+    }
+
     /// Returns the first byte of this stripe from `position` on.
     pub fn next(self, position: u64) -> u64 {
         match Self::at(position) == self {

@@ -5,10 +5,11 @@
 //!
 //! All state comes from claims and from the directory. So a new arbiter has rebuilt it after one [`PERIOD`].
 //!
-//! This module keeps the books. `choice` decides who reads from whom. `spans` notes who has fetched which large ranges, and
-//! `versions` separates the readers of different versions.
+//! This module keeps the books. `choice` decides who reads from whom. `spans` notes who has fetched which large ranges, `requests`
+//! which nodes want the same ones, and `versions` separates the readers of different versions.
 
 mod choice;
+mod requests;
 mod spans;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,7 @@ pub struct Tree {
     fetcher: Option<NodeId>,
     /// The large ranges that single nodes have fetched, the oldest first.
     spans: VecDeque<spans::Span>,
+    requests: requests::Requests,
     /// Whether the nodes probably read the same bytes: one reads all of them, has a copy of unknown extent, or overlaps the span of
     /// another. New ranges then follow the tree, and do not become spans.
     is_shared: bool,
@@ -180,7 +182,7 @@ impl Tree {
 
     /// Returns the memory of the tree in units of one member. Four spans count as one member.
     pub fn size(&self) -> usize {
-        self.members.len() + self.spans.len() / 4
+        self.members.len() + self.spans.len() / 4 + self.requests.size()
     }
 
     /// Whether a claim has come `since` then, give or take a [`PERIOD`].
@@ -269,6 +271,7 @@ impl Tree {
             return;
         }
         self.swept_at = Some(now);
+        self.requests.expire(now);
         let is_silent = |member: &Member| matches!(member.state, State::Reading(at) if now >= at + SILENCE);
         let silent: Vec<NodeId> =
             self.members.iter().filter(|(_, member)| is_silent(member)).map(|(node, _)| *node).collect();

@@ -210,6 +210,11 @@ impl Progress {
         self.download.plan().claim(self.number, position)
     }
 
+    /// Ends the transfer if another one brings all its bytes from `position` on. Returns `true` if it has ended.
+    pub(super) fn hand_over(&self, position: u64) -> bool {
+        self.download.plan().hand_over(self.number, position)
+    }
+
     /// Lets readers count that are far behind the transfer.
     pub(super) fn run_ahead(&self) {
         self.update(|coming| coming.is_ahead = true);

@@ -221,6 +221,18 @@ impl Plan {
         is_free
     }
 
+    /// Ends a transfer if another one is about to bring the byte at `position`, and also covers its further bytes. Returns `true` then.
+    pub(super) fn hand_over(&mut self, transfer: u64, position: u64) -> bool {
+        let Some(end) = self.transfers.get(&transfer).map(|coming| coming.range.end) else { return false };
+        let is_covered = self.transfers.iter().any(|(number, other)| {
+            *number != transfer && other.is_about_to_bring(position) && other.range.end >= end
+        });
+        if is_covered && let Some(coming) = self.transfer(transfer) {
+            coming.range.start = end;
+        }
+        is_covered
+    }
+
     /// Notes a stored fragment. Its transfer goes on at `next`.
     pub(super) fn advance(&mut self, transfer: u64, fragment: Fragment, next: u64, memory: Memory) {
         if let Some(coming) = self.transfer(transfer) {
@@ -268,13 +280,15 @@ impl Plan {
     /// Returns the end of the bytes from `position` on that come soon, for a reader that began at `start`.
     pub(super) fn brings(&self, start: u64, position: u64) -> Option<u64> {
         let chunk_end = (position / CHUNK_LEN + 1).saturating_mul(CHUNK_LEN);
-        let has_other_stripe =
-            || self.transfers.values().any(|coming| coming.stripe == Some(Stripe::at(chunk_end)));
+        let has_other_stripe = |end| {
+            let mut of_range = self.transfers.values().filter(|other| other.range.end == end);
+            of_range.any(|other| other.stripe == Some(Stripe::at(chunk_end)))
+        };
         let coming = self
             .transfers
             .values()
             .filter(|coming| coming.suits(start) && coming.is_about_to_bring(position));
-        let ends = coming.map(|coming| match coming.stripe.is_none() || has_other_stripe() {
+        let ends = coming.map(|coming| match coming.stripe.is_none() || has_other_stripe(coming.range.end) {
             true => coming.range.end,
             false => coming.range.end.min(chunk_end),
         });

@@ -299,7 +299,7 @@ impl Reader {
         match reserve_transfer(read.content.budget(), &rest) {
             Some(memory) => {
                 let gap = read.gap(rest.clone()).await;
-                let run = read.open(gap.clone(), stripe, &mut read.retries(timeout)).await?;
+                let run = read.open_gap(gap.clone(), &mut read.retries(timeout)).await?;
                 if run.can_seek && stripe.is_none() {
                     self.gaps.get_or_insert_with(|| Gaps::after(gap.end)).restart(gap.end);
                 } else {

@@ -2,7 +2,7 @@
 //!
 //! A transfer follows its distribution tree: it continues at another peer after a move, and becomes two transfers if the stripes of the
 //! object come from different peers. `receive` gets one fragment, as `bytes` or as `frames`.
-//! `ahead` and `gaps` add transfers over further connections. `slow_reader` keeps chunks for a reader that has fallen behind.
+//! `ahead`, `gaps` and `split` add transfers over further connections. `slow_reader` keeps chunks for a reader that has fallen behind.
 
 mod ahead;
 mod bytes;
@@ -10,6 +10,7 @@ mod frames;
 mod gaps;
 mod receive;
 mod slow_reader;
+mod split;
 
 use std::future::pending;
 use std::ops::Range;
@@ -37,6 +38,7 @@ use ahead::{Ahead, Purpose};
 pub use gaps::FirstGap;
 pub(super) use gaps::Gaps;
 pub(super) use slow_reader::hold_borrowed;
+use split::Probe;
 
 /// Close a run if its remainder is cached and at least this long.
 const MIN_CACHED_REST: u64 = 64 << 10;
@@ -52,8 +54,8 @@ pub(super) type Failure = oneshot::Receiver<ReadError>;
 pub(super) fn follow(read: &Arc<Read>, range: Range<u64>, run: Run, memory: Reservation) {
     let stripes: &[Option<Stripe>] = match run.stripe {
         // One transfer suffices if the run has both stripes, or if the reader is a peer that has requested only one.
-        stripe if stripe.is_none() || read.resolved.stripe.is_some() => &[stripe],
-        _ => &Stripe::BOTH.map(Some),
+        Some(stripe) if read.resolved.stripe.is_none() => &[Some(stripe), Some(stripe.other())],
+        stripe => &[stripe],
     };
     let range = range.start..range.end.min(run.rest.end);
     drive(Transfer::group(read, &range, stripes, &Some(Arc::new(memory))), Some(run));
@@ -68,7 +70,14 @@ pub(super) fn fill(read: &Arc<Read>, range: Range<u64>) -> Failure {
 }
 
 /// Runs the transfers of one range in a task. The first one begins with the run `first`.
-fn drive(mut transfers: Vec<Transfer>, mut first: Option<Run>) -> Failure {
+fn drive(transfers: Vec<Transfer>, first: Option<Run>) -> Failure {
+    let (task, failure) = fill_range(transfers, first);
+    tokio::spawn(task);
+    failure
+}
+
+/// Like [`drive`], but returns the task and does not spawn it.
+fn fill_range(mut transfers: Vec<Transfer>, mut first: Option<Run>) -> (impl Future<Output = ()>, Failure) {
     let read = Arc::clone(&transfers[0].read);
     let memory = transfers[0].memory.clone();
     let (failed, failure) = oneshot::channel();
@@ -101,8 +110,7 @@ fn drive(mut transfers: Vec<Transfer>, mut first: Option<Run>) -> Failure {
             }
         }
     };
-    tokio::spawn(task.with_current_context());
-    failure
+    (task.with_current_context(), failure)
 }
 
 /// The reason why the transfers of a range end before their last byte.
@@ -138,6 +146,7 @@ struct Transfer {
     /// Present until a reader has reached a transfer that began ahead of it.
     ahead: Option<Ahead>,
     meter: Meter,
+    probe: Option<Probe>,
     /// The end of the bytes that were kept for slow readers.
     kept_until: u64,
 }
@@ -170,6 +179,7 @@ impl Transfer {
                 memory,
                 ahead: None,
                 meter: Meter::default(),
+                probe: None,
                 kept_until,
             }
         };
@@ -229,6 +239,9 @@ impl Transfer {
 
     /// Fetches one fragment after the other.
     async fn run(&mut self, first: Option<Run>) -> Result<(), Stop> {
+        if self.yields_stripe().await {
+            return Ok(());
+        }
         let mut position = self.range.start;
         let mut run = match first {
             Some(run) => run,
@@ -270,7 +283,7 @@ impl Transfer {
             {
                 budget.hedges.note_chunk(began.elapsed());
             }
-            let finding = self.meter.observe(Instant::now(), next.end - next.start, began.elapsed());
+            let finding = self.measure(&run, &next, began.elapsed());
             let (fragment, memory) = self.store(position, received, run.from).await?;
             // This must precede `advance`. After its last fragment a transfer has no fastest reader, and all seem to be left behind.
             self.keep_for_slow_reader(next.end, run.from).await;
@@ -279,13 +292,29 @@ impl Transfer {
             if position >= self.range.end {
                 return Ok(());
             }
-            if run.from == FetchedFrom::Origin
-                && run.can_seek
-                && let Some(finding) = finding
-            {
+            if let Some(finding) = finding {
                 Box::pin(self.adapt(finding, position)).await;
             }
         }
+    }
+
+    /// Ends a new transfer of a stripe whose chunks are cached, or come with another transfer. Returns `true` if it has ended.
+    ///
+    /// A child may request its stripe of a range before this node's own client requests the range.
+    async fn yields_stripe(&self) -> bool {
+        if self.stripe.is_none() || self.read.is_framed() {
+            return false;
+        }
+        let mut position = self.range.start;
+        while position < self.range.end && !self.progress.hand_over(position) {
+            let end = chunk_around(self.read.object(), position).end.min(self.range.end);
+            if self.read.cached_until(position..end).await < end {
+                return false;
+            }
+            position = self.next(end);
+        }
+        self.progress.skip_to(self.range.end);
+        true
     }
 
     fn outlives_readers(&self) -> bool {
@@ -345,10 +374,12 @@ impl Transfer {
         }
     }
 
-    /// Whether this transfer waits for a disk that is behind, which would otherwise drop its chunks. A file of one chunk and a short
-    /// range do not wait: their clients want a quick answer, and they usually stay in memory until the disk has caught up.
-    fn waits_for_disk(&self) -> bool {
-        self.read.object().chunks() > 1 && self.range.end - self.range.start >= CHUNK_LEN
+    /// Whether the fragment at `start` waits for a disk that is behind, which would otherwise drop it. A file of one chunk and the bytes
+    /// of a short range do not wait: their clients want a quick answer, and they usually stay in memory until the disk has caught up.
+    fn waits_for_disk(&self, start: u64) -> bool {
+        let wanted = &self.read.resolved.range;
+        let is_in_short_range = wanted.end - wanted.start < CHUNK_LEN && start < wanted.end;
+        self.read.object().chunks() > 1 && !is_in_short_range
     }
 
     /// Stores and checks a fragment, and returns it for the readers.
@@ -361,7 +392,7 @@ impl Transfer {
         let objects = self.read.content.objects();
         let object = self.read.object();
         let keep = self.read.keep_from(from);
-        if keep == Keep::Disk && self.waits_for_disk() {
+        if keep == Keep::Disk && self.waits_for_disk(start) {
             self.read.content.store().writable().await;
         }
         self.read.ensure_digest().await?;

@@ -44,7 +44,8 @@ impl Route {
         if follows_tree || self.origin_node().is_some() {
             return Location::default();
         }
-        let query = Query { names: self.0.demand.names.clone(), range, is_new_read, is_pooled: false };
+        let names = self.0.demand.names.clone();
+        let query = Query { names, range, is_new_read, is_pooled: false, may_stripe: is_new_read };
         let Some((arbiter, _)) = query.names.first().map(|key| self.0.routes.choose_arbiter(key)) else {
             return Location::default();
         };

@@ -195,7 +195,7 @@ impl Attempt {
 
     /// Whether the tree now names different peers for the two stripes.
     pub(crate) fn is_split(&self) -> bool {
-        self.followed_route().is_some_and(Route::is_split)
+        self.follows_tree && self.sources.is_split()
     }
 
     fn followed_route(&self) -> Option<&Route> {

@@ -7,7 +7,7 @@ use naming::NodeId;
 use super::{Attempt, AttemptError, Layout, Need, PeerRole, Remedy, Sources};
 use crate::claim::Source;
 use crate::pool::Placement;
-use crate::span::{Location, Order};
+use crate::span::{Location, Order, is_part};
 use crate::{Route, Stripe};
 
 /// Maximum number of nodes of a pool that a request passes or tries before it goes to the origin.
@@ -26,13 +26,15 @@ impl<'a> Search<'a> {
     pub(super) async fn begin(sources: &'a Sources, need: Need) -> Self {
         let requester = &sources.requester;
         let range = match (&requester.fixed_range, &need) {
-            (Some(range), _) | (None, Need::Range(range) | Need::Stripe(range, _)) => range.clone(),
+            (Some(range), _) | (None, Need::Range(range) | Need::Part(range) | Need::Stripe(range, _)) => {
+                range.clone()
+            }
             (None, Need::Whole) => 0..u64::MAX,
         };
         let mut location = Location::default();
         if let Some(route) = sources.route()
             && requester.uses_spans
-            && matches!(need, Need::Range(_))
+            && may_be_span(route, &need).await
         {
             location = route.locate(range.clone(), requester.first_byte).await;
             let mut history = sources.history();
@@ -48,7 +50,7 @@ impl<'a> Search<'a> {
     pub(super) fn stripe(&self) -> Stripe {
         match &self.need {
             Need::Whole => Stripe::Even,
-            Need::Range(range) => Stripe::at(range.start),
+            Need::Range(range) | Need::Part(range) => Stripe::at(range.start),
             Need::Stripe(_, stripe) => *stripe,
         }
     }
@@ -107,12 +109,27 @@ impl<'a> Search<'a> {
             return None;
         }
         let role = if route.origin_node() == Some(node) { PeerRole::Gateway } else { role_of(source) };
-        let stripe = match self.need {
-            Need::Stripe(_, stripe) => Some(stripe),
-            Need::Whole if route.is_split() => Some(Stripe::Even),
-            Need::Whole | Need::Range(_) => None,
-        };
+        let stripe = self.is_striped().then(|| self.stripe());
         Some(Attempt { stripe, follows_tree: true, ..self.attempt(Some((node, role))) })
+    }
+
+    /// Whether a peer of the tree is asked for only one stripe.
+    fn is_striped(&self) -> bool {
+        match &self.need {
+            Need::Stripe(..) => true,
+            Need::Whole => self.sources.is_split(),
+            Need::Part(range) => is_part(range) && (self.sources.is_split() || self.expects_split()),
+            Need::Range(_) => false,
+        }
+    }
+
+    /// Whether a signed range begins in stripes although both have one source, because a crowd may be forming.
+    /// A later split would have to repeat the range from its start.
+    fn expects_split(&self) -> bool {
+        let requester = &self.sources.requester;
+        requester.fixed_range.is_some()
+            && requester.hops.is_empty()
+            && matches!(self.location.peer, Some(Source::Parent(_)))
     }
 
     fn span_peer(&self) -> Option<Attempt> {
@@ -154,6 +171,16 @@ impl<'a> Search<'a> {
             start: self.range.start,
             follows_tree: false,
         }
+    }
+}
+
+/// Whether the arbiter is asked who fetches the needed bytes.
+async fn may_be_span(route: &Route, need: &Need) -> bool {
+    match need {
+        Need::Whole => false,
+        Need::Range(_) | Need::Part(_) => true,
+        // The root must not fetch a part from the origin that another node has fetched.
+        Need::Stripe(range, stripe) => is_part(range) && route.source(*stripe).await == Source::Origin,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Decides who reads from whom: the first source of a reader, and its moves to better ones.
 
 use std::cmp::{Ordering, Reverse};
+use std::collections::BTreeSet;
 
 use fabric_chunk::placement::mix;
 use naming::NodeId;
@@ -66,21 +67,25 @@ struct Search<'a> {
     racks: Racks<'a>,
     /// The node that has fetched a span with the reader's next byte.
     span_fetcher: Option<NodeId>,
+    /// The nodes whose clients have requested the part that the reader is in.
+    crowd: &'a BTreeSet<NodeId>,
 }
 
 /// Gives a source to each stripe of `node` that has none, and moves those that can do better.
 pub(super) fn decide(tree: &mut Tree, now: Instant, node: NodeId, claim: &Claim, racks: Racks<'_>) {
-    let span_fetcher = tree.span_fetcher(claim.stripes[0].position.max(claim.stripes[1].position));
-    let both = Search { now, node, claim, stripes: &Stripe::BOTH, racks, span_fetcher };
+    let position = claim.stripes[0].position.max(claim.stripes[1].position);
+    let span_fetcher = tree.span_fetcher(position);
+    let crowd = &tree.requests.crowd_at(node, position);
+    let both = Search { now, node, claim, stripes: &Stripe::BOTH, racks, span_fetcher, crowd };
     if tree.members[&node].reads_origin() {
         tree.attach(node, Stripe::Odd, Some(Source::Origin));
         return both.leave_origin(tree);
     }
-    if claim.demand.may_stripe && tree.members[&node].inner.is_none() {
+    if tree.members[&node].inner.is_none() {
+        if !claim.demand.may_stripe && !tree.requests.is_in_crowd(node) {
+            return both.settle(tree);
+        }
         tree.member(node, racks).inner = Some(scarcer_stripe(tree, node));
-    }
-    if !claim.demand.may_stripe {
-        return both.settle(tree);
     }
     // One connection is cheaper than two, if a node that has the bytes has nothing else to do.
     let is_idle = |member: &Member| member.load() == 0 && (member.reads_origin() || !member.is_reading());
@@ -157,7 +162,9 @@ impl Search<'_> {
         if readers < 2 || tree.crowd.bypasser == Some(self.node) {
             return;
         }
-        let Some((rank, parent)) = self.best_of(tree, |_, member| self.is_on_the_way(member)) else { return };
+        let Some((rank, parent)) = self.best_of(tree, |node, member| self.is_on_the_way(node, member)) else {
+            return;
+        };
         if !rank.is_unwell
             && !rank.is_full
             && (readers > MAX_ORIGIN_READERS || !self.is_origin_nearer(tree, rank))
@@ -244,7 +251,7 @@ impl Search<'_> {
         };
         // A nearer holder has had its chance when the read began.
         let best = self.best_of(tree, |node, member| {
-            self.is_on_the_way(member)
+            self.is_on_the_way(node, member)
                 || (is_over_limit || is_crowded)
                     && !member.is_reading()
                     && self.may_have_bytes(tree, node, member)
@@ -307,13 +314,17 @@ impl Search<'_> {
             State::Holding(since) => {
                 self.claim.lacking.len() < MAX_HOLDERS && tree.crowd.outdated_before < Some(since)
             }
-            State::Reading(_) => self.is_on_the_way(member),
+            State::Reading(_) => self.is_on_the_way(node, member),
         }
     }
 
     /// Whether a candidate is downloading the object, and has reached the reader's position or is just short of it.
-    fn is_on_the_way(&self, member: &Member) -> bool {
+    fn is_on_the_way(&self, node: NodeId, member: &Member) -> bool {
         let State::Reading(claimed_at) = member.state else { return false };
+        // The position of a node that reads several parts at once tells little.
+        if self.crowd.contains(&node) {
+            return true;
+        }
         self.stripes.iter().all(|stripe| {
             let (wanted, has) = (self.claim.stripes[stripe.index()].position, member.link(*stripe).progress);
             let since_claim = (has.throughput as f64 * (self.now - claimed_at).as_secs_f64()) as u64;

@@ -38,6 +38,9 @@ impl Tree {
                 order: Order::TreeFirst,
             };
         }
+        if query.may_stripe {
+            self.requests.note(now, node, range, self.fetcher);
+        }
         // Ranges with different borders would each be fetched in full.
         let inside = range.start + CHUNK_LEN..range.end;
         self.is_shared |=
@@ -49,9 +52,15 @@ impl Tree {
             if self.spans.len() == MAX_SPANS {
                 self.spans.pop_front();
             }
-            self.spans.push_back(Span { range: range.clone(), fetcher: node, began: now, busy_until: now });
-            self.fetcher.get_or_insert(node);
-            return self.location_for_fetcher(node, range.start);
+            let root = *self.fetcher.get_or_insert(node);
+            // The root fetches the parts of a crowd. Any other fetcher would have to send them to the root and to its own children.
+            let is_for_crowd = racks(root).is_some() && self.requests.continues_crowd(now, range.start);
+            let fetcher = if is_for_crowd { root } else { node };
+            self.spans.push_back(Span { range: range.clone(), fetcher, began: now, busy_until: now });
+            if fetcher == node {
+                return self.location_for_fetcher(node, range.start);
+            }
+            return Location { peer: Some(Source::Parent(fetcher)), order: Order::TreeFirst };
         }
         let Some(index) = found else { return Location::default() };
         let Span { range: Range { end, .. }, fetcher, began, busy_until } = self.spans[index];

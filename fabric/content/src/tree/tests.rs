@@ -208,6 +208,7 @@ fn locate(
         range: chunks.start * CHUNK_LEN..chunks.end * CHUNK_LEN,
         is_new_read,
         is_pooled: false,
+        may_stripe: is_new_read,
     };
     let Location { order, peer } = readers.tree.locate(readers.now, id(node), &query, &racks);
     (order, peer)
@@ -230,6 +231,32 @@ fn the_first_reader_of_a_span_fetches_it_and_a_crowd_uses_the_tree() {
     assert_eq!(locate(readers, 6, 8..16, true), (Order::PeerFirst, holder));
     assert_eq!(locate(readers, 7, 10..20, true), (Order::TreeFirst, holder), "other borders");
     assert_eq!(locate(readers, 7, 20..30, true), (Order::TreeFirst, None));
+}
+
+#[test]
+fn nodes_that_request_the_same_range_get_stripes_and_others_do_not() {
+    let readers = &mut Readers::new(false);
+    for node in 1..=3 {
+        locate(readers, node, 0..8, true);
+    }
+    locate(readers, 4, 32..40, true);
+    let sources = [1, 2, 3, 4].map(|node| readers.join(node));
+    assert_eq!(sources[..3], [[0, 0], [1, 1], [2, 1]]);
+    assert_eq!(sources[3][0], sources[3][1]);
+}
+
+#[test]
+fn the_root_fetches_only_the_next_parts_of_its_own_crowd() {
+    let readers = &mut Readers::new(false);
+    for (node, chunks) in [(1, 0..8), (2, 0..8), (3, 64..72), (4, 64..72)] {
+        locate(readers, node, chunks, true);
+    }
+    let at_root = (Order::TreeFirst, Some(Source::Parent(id(1))));
+    assert_eq!([8..16, 16..24].map(|chunks| locate(readers, 2, chunks, true)), [at_root; 2]);
+    assert_eq!(locate(readers, 2, 40..48, true).0, Order::NoTree, "another part of the file");
+    assert_eq!(locate(readers, 3, 72..80, true).0, Order::NoTree, "a crowd without the root");
+    readers.now += 6 * PERIOD;
+    assert_eq!(locate(readers, 2, 24..32, true).0, Order::NoTree, "the others have left");
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use fabric_content::span::MAX_PART_BYTES;
 use headers::{ContentRange, HeaderMapExt as _};
 use http::HeaderMap;
 
@@ -12,8 +13,6 @@ use crate::range;
 
 /// A shorter range fits into the client's first receive window, so the origin sends all of it with or without a node.
 const MIN_BYTES: u64 = 128 << 10;
-/// The longest part that common clients request in order to read all of it.
-const MAX_PART_BYTES: u64 = 64 << 20;
 
 /// Whether a range of a body of `length` bytes may be a seek: it extends to the body's end, or is longer than a usual part.
 pub fn may_be_seek(range: &Range<u64>, length: u64) -> bool {

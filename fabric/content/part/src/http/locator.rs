@@ -123,10 +123,18 @@ impl Locator {
         } else {
             range.end.min(range.start.saturating_add(lookahead))
         };
-        let mut position = range.start;
+        // A peer that requests one stripe does not need the chunks of the other.
+        let stripe = slices::stripe(request, selection);
+        let next_wanted = |position| stripe.map_or(position, |stripe| stripe.next(position).min(end));
+        let start = next_wanted(range.start);
+        let mut position = start;
         let mut is_arriving = false;
         loop {
             position = self.content.objects().cached_until(object, position..end).await;
+            if next_wanted(position) > position {
+                position = next_wanted(position);
+                continue;
+            }
             if position == end {
                 return CachedRanges { coverage: Coverage::Complete, is_arriving, verified: None };
             }
@@ -142,7 +150,7 @@ impl Locator {
                 break;
             }
         }
-        let coverage = if position > range.start {
+        let coverage = if position > start {
             Coverage::Start
         } else if !request.caller.is_only_if_cached()
             && self.content.objects().gap_end(object, range.clone()).await < range.end

@@ -4,6 +4,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `crowds` | tests: racks that read one file at once take about one transfer, and a download is split only where that helps |
 //! | `downloads` | tests: large downloads finish through trees, spans and owners |
 //! | `folders` | tests: a permission for a folder stays with its reader, its connection and its folder, and gives only current versions |
 //! | `further_requests` | tests: a fault of a request that direct access would not send harms no client |
@@ -21,6 +22,7 @@
 //! | `object_store` | an origin like S3, with users and rights |
 
 pub(crate) mod client;
+mod crowds;
 mod downloads;
 pub(crate) mod file;
 pub(crate) mod fleet;
@@ -41,6 +43,7 @@ use std::cell::Cell;
 use std::time::{Duration, UNIX_EPOCH};
 
 use content_simulation::seeds;
+use content_simulation::world::{Spec, racks_of_two};
 use fastrand::Rng;
 use test_kit::size::sized;
 use tokio::time::Instant;
@@ -65,13 +68,18 @@ thread_local! {
 
 /// Runs a story with one seed. `keys` are further lines for the `[[origin]]` of all nodes.
 fn simulate<T>(seed: u64, keys: &str, story: impl AsyncFn(&Fleet, Rng) -> T) -> T {
+    simulate_nodes(seed, keys, racks_of_two(), story)
+}
+
+/// Like [`simulate`], with other racks and links.
+fn simulate_nodes<T>(seed: u64, keys: &str, nodes: Vec<Spec>, story: impl AsyncFn(&Fleet, Rng) -> T) -> T {
     println!("seed {seed}, keys {keys:?}");
     fastrand::seed(seed);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.unwrap().block_on(async {
         START.set(Instant::now());
         let mut random = Rng::with_seed(seed);
-        story(&Fleet::new(&mut random, keys), random).await
+        story(&Fleet::new(&mut random, keys, nodes), random).await
     })
 }
 

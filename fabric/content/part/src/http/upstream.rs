@@ -56,7 +56,7 @@ impl Forwarder {
     ) -> Result<Fetched, UpstreamError> {
         let need = match (range::requested(&request.http.headers), request.caller.stripe()) {
             (range, Some(stripe)) => Need::Stripe(range.unwrap_or(0..u64::MAX), stripe),
-            (Some(range), None) => Need::Range(range),
+            (Some(range), None) => Need::Part(range),
             (None, None) => Need::Whole,
         };
         let version = match by_name {
@@ -251,7 +251,7 @@ impl Forwarder {
         let gateways = origin.server.is_none().then(|| self.origins.gateways(origin));
         let demand = Demand {
             names: self.names(request),
-            may_stripe: fields::range(&http.headers).is_none() || request.caller.stripe().is_some(),
+            may_stripe: fields::range(&http.headers).is_none(),
             origin_node: gateways.and_then(|gateways| gateways.first().copied()),
             origin_rack: origin.rack.clone(),
         };

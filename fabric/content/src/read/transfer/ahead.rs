@@ -5,14 +5,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use node_budget::{Priority, Reservation};
 use tokio::time::{Instant, timeout};
 
-use super::{OPEN_TIMEOUT, Transfer, drive};
-use crate::parallel::{Finding, Slot};
+use super::{Transfer, drive, follow};
+use crate::parallel::Slot;
 use crate::read::plan::MAX_AHEAD;
-use crate::read::{PartError, Read, Run, TRANSFER_BYTES};
+use crate::read::{Read, Run, TRANSFER_BYTES};
 
 /// The pause between two chunks of a part whose split was useless. The origin would close a silent connection.
 const TRICKLE: Duration = Duration::from_secs(15);
@@ -40,10 +39,25 @@ pub(super) fn reserve(read: &Read, range: &Range<u64>) -> Option<Reservation> {
 }
 
 pub(super) fn spawn(read: &Arc<Read>, range: &Range<u64>, run: Run, memory: Reservation, ahead: Ahead) {
+    if run.stripe.is_some() {
+        // The transfers of stripes always count readers that are far behind.
+        follow(read, range.clone(), run, memory);
+    } else {
+        drive(transfer(read, range, memory, ahead), Some(run));
+    }
+}
+
+/// Returns a group with the one transfer of `range`.
+pub(super) fn transfer(
+    read: &Arc<Read>,
+    range: &Range<u64>,
+    memory: Reservation,
+    ahead: Ahead,
+) -> Vec<Transfer> {
     let mut transfers = Transfer::group(read, range, &[None], &Some(Arc::new(memory)));
     transfers[0].progress.run_ahead();
     transfers[0].ahead = Some(ahead);
-    drive(transfers, Some(run));
+    transfers
 }
 
 impl Transfer {
@@ -61,47 +75,5 @@ impl Transfer {
         } else {
             self.read.content.store().writable().await;
         }
-    }
-
-    /// Acts on a measurement of the connection to the origin.
-    pub(super) async fn adapt(&mut self, finding: Finding, position: u64) -> Option<()> {
-        let read = Arc::clone(&self.read);
-        let (limit, origin) = read.parallel()?;
-        let now = Instant::now();
-        let store = read.content.store();
-        let Finding::Waits(throughput) = finding else {
-            limit.suspend(now);
-            return None;
-        };
-        let has_waiting_reader =
-            self.ahead.is_none() && self.progress.fastest() >= Some(position.saturating_sub(MAX_AHEAD));
-        if !has_waiting_reader || !origin.are_useful() {
-            return None;
-        }
-
-        let parts = limit.parts(now, &(position..self.range.end), throughput, store.room_ahead());
-        let end = parts.first()?.0.start;
-        let count = parts.len();
-        let max_bytes = (end - position) * (count as u64 + 1);
-        let memories = parts.iter().map(|(range, _)| reserve(&read, range)).collect::<Option<Vec<_>>>()?;
-        // All parts are open before this response gives up its rest. So a token that expires meanwhile breaks nothing.
-        let opening =
-            timeout(OPEN_TIMEOUT, join_all(parts.iter().map(|(range, _)| origin.open_part(range.clone()))));
-        let runs: Vec<Run> = match opening.await.map(Result::from_iter) {
-            Ok(Ok(runs)) => runs,
-            // The limit has backed off, and the next sample tries fewer parts.
-            Ok(Err(PartError::Throttled)) => return None,
-            _ => {
-                self.meter.stop();
-                return None;
-            }
-        };
-        for (((range, slot), memory), run) in parts.into_iter().zip(memories).zip(runs) {
-            spawn(&read, &range, run, memory, Ahead { max_bytes, purpose: Purpose::Part { _slot: slot } });
-        }
-        self.range.end = end;
-        self.progress.truncate(end);
-        self.meter.split(throughput, count + 1);
-        Some(())
     }
 }

@@ -128,7 +128,7 @@ impl Gaps {
         let alone = read.download.request_lock(gap.start).try_lock_owned().ok()?;
         let read = Arc::clone(read);
         self.opening.spawn(async move {
-            let run = read.open(gap.clone(), None, &mut read.retries(EARLY_RETRY_TIMEOUT)).await?;
+            let run = read.open_gap(gap.clone(), &mut read.retries(EARLY_RETRY_TIMEOUT)).await?;
             // Without range requests, the run must first discard all earlier bytes. Only a token that may expire is worth that.
             if run.can_seek || has_urgent_slices(&read) {
                 fill_ahead(&read, gap, run, memory, Purpose::LaterGap { _slot: slot });
@@ -155,7 +155,7 @@ async fn open_first_gap(read: &Arc<Read>, range: Range<u64>) -> Result<u64, Read
         return Ok(horizon(read, &range));
     };
     let mut retries = read.retries(EARLY_RETRY_TIMEOUT.saturating_sub(began.elapsed()));
-    let run = read.open(gap.range(), None, &mut retries).await?;
+    let run = read.open_gap(gap.range(), &mut retries).await?;
     Ok(gap.fill(read, run))
 }
 

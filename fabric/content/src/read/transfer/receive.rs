@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use super::bytes::Partial;
 use super::{MIN_CACHED_RUN, OPEN_TIMEOUT, Received, Stop, Transfer};
 use crate::chunk::CHUNK_LEN;
-use crate::read::{Body, ReadError, Run, RunError};
+use crate::read::{Body, Intent, ReadError, Run, RunError, SEEK_BYTES};
 use crate::sources::{AttemptError, Hedge, Loss, OriginBudget, RETRY_TIMEOUT, Remedy, Retries};
 use crate::{Fault, Stripe};
 
@@ -96,7 +96,10 @@ impl Transfer {
         if stripes.is_empty() {
             return Ok(());
         }
-        let can_split = self.stripe.is_none() && run.can_seek && self.range.end - position > MIN_STRIPED;
+        let can_split = self.stripe.is_none()
+            && run.can_seek
+            && self.range.end - position > MIN_STRIPED
+            && !self.may_be_left(position);
         // A split closes the run before its successors are open. The origin may not repeat a response, but a peer does.
         let is_repeatable = self.read.is_framed() || run.attempt.peer.is_some();
         if can_split && is_repeatable && run.attempt.is_split() {
@@ -108,6 +111,14 @@ impl Transfer {
         Ok(())
     }
 
+    /// Whether the reader of plain bytes may be seeking, and leave soon after `position`. Stripes would read further ahead of it.
+    fn may_be_left(&self, position: u64) -> bool {
+        let resolved = &self.read.resolved;
+        resolved.intent == Intent::Seek
+            && !self.read.is_framed()
+            && position < resolved.range.start.saturating_add(SEEK_BYTES)
+    }
+
     /// Returns the stripes to watch at `position`. The run changes its source once the tree names another one for all of them.
     /// With an empty result, the run keeps its source.
     fn followed_stripes(&self, run: &Run, position: u64) -> &'static [Stripe] {
@@ -115,8 +126,8 @@ impl Transfer {
         if !self.is_in_tree() || !run.can_seek && run.attempt.peer.is_none() {
             return &[];
         }
-        // For the same reason it stays at a peer as long as that is the source of any stripe.
-        if !run.can_seek && self.stripe.is_none() {
+        // A response with both stripes stays at a peer as long as that is the source of any stripe, or it would move with each chunk.
+        if self.stripe.is_none() && !self.read.is_framed() {
             return &Stripe::BOTH;
         }
         match Stripe::at(position) {

@@ -163,7 +163,7 @@ impl RangeFetcher {
             }
             Ok(fetched)
         };
-        self.sources(start).open(Need::Range(gap), &mut Retries::only_failover(), None, send).await
+        self.sources(start).open(Need::Part(gap), &mut Retries::only_failover(), None, send).await
     }
 
     /// Requests more bytes of the selected version. The request names that version, so that a peer can serve it without revalidating.

@@ -1,10 +1,10 @@
-//! Six nodes in three racks, in front of one web server.
+//! The nodes of a simulation, in front of one web server.
 
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Weak};
 
 use content_simulation::network::Network;
-use content_simulation::world::{Faults, Node, World, id, racks_of_two};
+use content_simulation::world::{Faults, Node, Spec, World, id};
 use fabric_content::chunk::CHUNK_LEN;
 use fastrand::Rng;
 use node_part::config::Document;
@@ -47,8 +47,8 @@ struct Process {
 
 impl Fleet {
     /// `keys` are further lines for the `[[origin]]` of all nodes.
-    pub(super) fn new(random: &mut Rng, keys: &str) -> Self {
-        let world = World::new(random, Faults::none(), racks_of_two(), DISK_ENTRIES);
+    pub(super) fn new(random: &mut Rng, keys: &str, nodes: Vec<Spec>) -> Self {
+        let world = World::new(random, Faults::none(), nodes, DISK_ENTRIES);
         let server = Arc::<WebServer>::default();
         server.put(LARGE_FILE, File::private(LENGTH));
         // The URL decides the arbiters and the owners.
