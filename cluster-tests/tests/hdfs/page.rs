@@ -17,12 +17,12 @@ fn long_the_page_shows_the_reads_of_a_client_and_a_namenode_that_is_down() {
     browser.open(&format!("http://{BRIDGE}:9311/"));
     let figures = [("Requests", "10"), ("Failed", "0"), ("Hit ratio", "50.0 %")];
     browser.wait_for_row("#upstreams", "HDFS test", &figures);
-    browser.wait_for_text("main", &["of 17.2 MiB served", "/file"]);
+    browser.wait_for_text("main", &["of 17.2 MiB", "/file"]);
 
     site.hadoop.kill("namenode");
     browser.wait_for_row("#outages", "HDFS test", &figures);
     browser.wait_for_text("#outages", &["1 of 1 NameNodes down", "start them"]);
-    browser.wait_for_text("#problems", &["no NameNode answers"]);
+    browser.wait_for_text("#parts", &["no NameNode answers"]);
     let fleet = site.smartswitch("status", &["--all"]);
     assert!(fleet.contains("OUTAGE: HDFS cluster test") && fleet.contains("nodes: healthy (1)"), "{fleet}");
 

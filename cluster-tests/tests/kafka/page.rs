@@ -35,7 +35,7 @@ fn long_the_page_shows_the_requests_of_a_client_and_a_broker_that_is_down() {
     drop(broker);
     browser.wait_for_text("#outages", &[&row, "no broker answers", "check brokers in [kafka]"]);
     // The node reports faults after some seconds of failures. They leave it healthy too.
-    browser.wait_for_text("#problems", &["no Kafka broker answers the node's requests"]);
+    browser.wait_for_text("#parts", &["no Kafka broker answers the node's requests"]);
     let fleet = smartswitch(&["status", "--all"]);
     assert!(fleet.contains("OUTAGE: no broker answers") && fleet.contains("nodes: healthy (1)"), "{fleet}");
 

@@ -78,7 +78,7 @@ const treeCard = ({ label, length, branches }, index, members) => {
   });
   const readers = plural(branches.filter(branch => branch.progress).length, "reader");
   return card("Transfer under way", node("span", { class: "legend object" }, node("code", {}, label), ` ${bytes(length)}, ${readers}`),
-    node("div", { class: "headless tree" }, grid(["Node", "~Rack", "~Second source", "=Progress", "#Position", "~#Throughput"], rows)),
+    node("div", { class: "headless tree" }, grid(["Node", "~Rack", "~Second source", "~=Progress", "#Position", "~#Throughput"], rows)),
     firstHidden === undefined ? null : moreButton(id, readers));
 };
 

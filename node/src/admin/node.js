@@ -35,17 +35,15 @@ function stateOf(part) {
 }
 
 /**
- * Returns the cards of a node's problems and notes. Only the view of the fleet knows that a node is down, or disagrees with others.
+ * Returns the cards of a node's problems and notes, without the outages of upstreams. The problems come from the view of the fleet, because
+ * only that knows that a node is down, or disagrees with others.
  * @param {Status | null} status
  * @param {Member | undefined} member
  */
 function problemCards(status, member) {
   const outages = (status?.upstreams ?? []).map(upstream => upstream.problem);
-  const lines = (/** @type {(part: Part) => string[]} */ of) =>
-    (status?.parts ?? []).flatMap(part => of(part).filter(text => !outages.includes(text)).map(text => `${part.name}: ${text}`));
-  const isOfPart = (/** @type {string} */ problem) => status?.parts.some(part => problem.startsWith(`${part.name}: `));
-  const problems = [...(member?.problems ?? []).filter(problem => !isOfPart(problem)), ...lines(part => [...part.troubles, ...part.faults])];
-  const notes = lines(part => part.notes);
+  const problems = member?.problems ?? [];
+  const notes = (status?.parts ?? []).flatMap(part => part.notes.filter(text => !outages.includes(text)).map(text => `${part.name}: ${text}`));
   const problemCard = card("Problems", member ? healthOf(member) : null, ...problems.map(text => prose(text)));
   problemCard.classList.add("alarm");
   return block("problems", problems.length ? problemCard : null, notes.length ? card("Notes", null, ...notes.map(text => prose(text, "soft"))) : null);
@@ -55,6 +53,7 @@ function problemCards(status, member) {
 function partCard(parts) {
   const item = (/** @type {Part} */ part) => node("div", { class: "item" },
     node("p", { class: "links" }, node("b", {}, part.name), stateOf(part), wrapped(part.serves.join(", "), "soft")),
+    ...[...part.troubles, ...part.faults].map(text => prose(text, "bad")),
     ...part.details.map(text => prose(text, "soft")));
   return card("What this node serves", null, ...parts.map(item));
 }

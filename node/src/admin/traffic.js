@@ -14,7 +14,7 @@
 
 /** The time that a chart shows. */
 const CHART_MS = 120_000;
-/** The time over which failures and waits are averaged. */
+/** The time over which waits are averaged, and for which a failure stays red. */
 const RECENT_MS = 10_000;
 /** The upper bounds of the buckets of `Waits`, in microseconds. See `node_part::metrics::WAIT_BOUNDS`. */
 const WAIT_BOUNDS_US = [1e3, 5e3, 25e3, 1e5, 25e4, 1e6, 25e5, 1e7, 6e7, Infinity];
@@ -183,18 +183,18 @@ function chart(title, samples, series, { base, format }) {
 const trafficTiles = (services, rates) => {
   const total = totalOf(Object.values(services));
   const recent = rates.recent();
-  const waitNote = sum(recent.waits.counts) > 0 ? `mean; p99 ${unbroken(longWait(recent.waits))}` : `${unbroken(time(meanWait(total.waits)))} since the start`;
+  const waitNote = sum(recent.waits.counts) > 0 ? `p99 ${longWait(recent.waits)}` : `${time(meanWait(total.waits))} overall`;
   const ofKeys = `${short(total.hits)} of ${short(total.lookups)} lookups`;
-  const note = total.lookups ? `of bytes; keys ${unbroken(percent(total.hits, total.lookups))}` : "of bytes";
+  const note = total.lookups ? `of bytes; ${unbroken(`keys ${percent(total.hits, total.lookups)}`)}` : "of bytes";
   const tiles = [
     tile("Requests", perSecond(short(rates.latest().requests)), `${short(total.requests)} in all`),
-    tile("Failures", perSecond(short(recent.failures)), `${short(total.failures)} in all`, { alarm: recent.failures > 0 }),
-    tile("Waiting time", time(meanWait(recent.waits)), sum(total.waits.counts) ? waitNote : "none measured"),
+    tile("Failures", perSecond(short(rates.latest().failures)), `${short(total.failures)} in all`, { alarm: recent.failures > 0 }),
+    tile("Mean wait", time(meanWait(recent.waits)), sum(total.waits.counts) ? waitNote : "none measured"),
     tile("Hit ratio", percent(...hitRatio(total)), total.lookups && !total.served_bytes ? ofKeys : note),
   ];
   if (!hasBytes(services)) return tiles;
   return [...tiles, tile("Throughput", perSecond(bytes(rates.latest().served_bytes)), "to clients"),
-    tile("Origins spared", bytes(spared(total)), `of ${unbroken(bytes(total.served_bytes))} served`)];
+    tile("Origins spared", bytes(spared(total)), `of ${bytes(total.served_bytes)}`)];
 };
 
 /** @type {(services: Services) => boolean} */

@@ -7,7 +7,7 @@
  */
 
 /** The rows and nodes that are listed until the viewer asks for all. */
-const UPSTREAM_LIMITS = { failing: 5, working: 10, nodes: 5 };
+const UPSTREAM_LIMITS = { failing: 5, working: 10, nodes: 3 };
 const UPSTREAM_KINDS = new Map([["hdfs", "HDFS"], ["kafka", "Kafka"]]);
 const UPSTREAM_HEADS = ["Name", "~#Req/s", "#Requests", "#Failed", "#Hit ratio", "#Wait", "~#p99"];
 

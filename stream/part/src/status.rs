@@ -122,11 +122,10 @@ impl KafkaPart {
         Some(format!("no broker answers: {first}; check `brokers` in [kafka], and that they run"))
     }
 
-    /// Returns whether the cluster is the cause of a trouble or a fault. While no broker answers, views and topics fail too.
+    /// Returns whether the cluster is the cause of a trouble or a fault. While no broker answers, all background tasks fail.
     pub(crate) fn is_caused_by_cluster(&self, problem: &str) -> bool {
-        let is_of_topic =
-            || self.retries.faults().into_iter().chain(self.topic_faults()).any(|fault| fault == problem);
-        names_outage(problem) || self.no_broker().is_some() && is_of_topic()
+        names_outage(problem)
+            || self.no_broker().is_some() && self.retries.faults().iter().any(|fault| fault == problem)
     }
 
     /// Returns a fault for each view that is off, and for each topic or view at which consumers are stuck.

@@ -315,6 +315,7 @@ impl ContentPart {
         tasks.spawn(async move { resolver.loops.probe_forever().await });
         tasks.spawn(Arc::clone(&self.dispatcher).follow_log());
         tasks.spawn(Arc::clone(&self).sweep_tables());
+        tasks.spawn(Arc::clone(&self.web.origins).watch_hangs());
         if !self.config.disks.is_empty() {
             tasks.spawn(Arc::clone(&self.web).watch_drives(self.config.disks.len()));
         }

@@ -78,6 +78,15 @@ impl Responses {
         });
     }
 
+    /// Notes that requests wait for the origin, and that it has answered none for this time.
+    pub(crate) fn note_hang(&self, silence: Duration) {
+        self.failures.note_problem(format!(
+            "origin {} hangs: it has answered no request for {} s; check its load, and the node's route to it",
+            self.origin,
+            silence.as_secs()
+        ));
+    }
+
     fn upstream(&self) -> Upstream {
         let [memory, disk, peer_bytes, origin_bytes] = self.bytes.each_ref().map(Counter::get);
         let served_bytes = memory + disk + peer_bytes + origin_bytes;

@@ -1,4 +1,4 @@
-use node_part::report::{MAX_BYTES, Transfer};
+use node_part::report::{MAX_BYTES, Transfer, Upstream};
 use test_kit::random::Random;
 
 use super::*;
@@ -40,6 +40,29 @@ fn a_node_that_serves_bytes_and_keys_has_both_hit_ratios() {
     report.traffic.insert("memcached".to_owned(), Traffic { lookups: 10, hits: 9, ..Traffic::default() });
     let rows = text::nodes(&[&fleet([Answer::Report(report)]).nodes[0]]);
     assert!(rows[1].contains("75.0 % of bytes, 90.0 % of keys"), "{rows:?}");
+}
+
+#[test]
+fn an_upstream_that_fails_comes_first_and_once_and_leaves_its_nodes_healthy() {
+    let upstream = |name: &str, requests, problem: Option<&str>| Upstream {
+        kind: "origin".to_owned(),
+        name: name.to_owned(),
+        traffic: Traffic { requests, ..Traffic::default() },
+        problem: problem.map(node_part::right::private),
+    };
+    let report = |problem| Report {
+        upstreams: vec![upstream("busy", 9, None), upstream("dead", 1, problem)],
+        ..Report::default()
+    };
+    let fleet = fleet([Some("slow"), None, Some("gone"), Some("gone")].map(report).map(Answer::Report));
+    let rows = Vec::from_iter(fleet.upstreams.iter().map(|row| (&*row.name, row.traffic.requests)));
+    assert_eq!(rows, [("dead", 4), ("busy", 36)]);
+    let lines = text::summary(&fleet.clone().redacted(Right::Change));
+    assert_eq!(
+        lines[..3],
+        ["OUTAGE: gone", "  at 3 of 4 nodes: node 1, node 3, node 4", "nodes: healthy (4)"]
+    );
+    assert!(!serde_json::to_string(&fleet.redacted(Right::Monitor)).unwrap().contains("gone"));
 }
 
 #[test]

@@ -47,6 +47,10 @@ fn a_pool_counts_each_request_of_its_clients_once() {
     node.ask(&"get d0 d1 d2 d3 d4 d5 d6 d7 d8 d9\r\nget e\r\nset e 0 0 1\r\n1\r\n".repeat(10));
     wait_true("the failures", || counts(&node, "web", requests + 30)[1] >= 30);
     assert_eq!(counts(&node, "web", 0)[..3], [requests + 30, 30, lookups + 110]);
+    wait_true("a hot key whose server is down", || {
+        node.ask(&"get lost\r\n".repeat(100));
+        node.status()["pools"][0]["hot_keys"][0]["key"] == "lost"
+    });
 }
 
 #[test]

@@ -124,7 +124,7 @@ fn a_healthy_fleet_of_1000_nodes_shows_no_alarm() {
     let node = Node::start();
     let browser = Browser::start();
     browser.open(&format!("http://{}/", start_proxy(node.admin, false)));
-    browser.wait_for_text("main", &["1000 of 1000", "Waiting time 1.4 ms mean; p99 ≤ 25 ms"]);
+    browser.wait_for_text("main", &["1000 of 1000", "Mean wait 1.4 ms p99 ≤ 25 ms"]);
     assert_eq!(browser.count(".alarm"), 0);
     check_layout(&browser, "thousand-healthy");
 }

@@ -1,11 +1,14 @@
 //! An origin, a pool's server and a node stop and return, while the page is open.
 
+use std::io::Write as _;
+use std::net::TcpListener;
+
 use cluster_tests::browser::Browser;
 use nix::sys::signal::Signal;
 
 use super::check_layout;
-use super::racks::Racks;
-use crate::support::{ask, assert_has, wait_true};
+use super::racks::{Racks, fleet_of};
+use crate::support::{Node, ask, assert_has, connect, wait_true, write_config};
 
 const NO_OUTAGE: &str = "!document.querySelector('#outages .card')";
 
@@ -53,6 +56,20 @@ fn an_origin_and_a_server_that_fail_are_listed_once_until_they_return() {
     browser.wait_for_row("#upstreams", "origin models", &[("Failed", "12")]);
     assert!(!racks.nodes[0].run("status", 0).contains("keep failing"));
     assert_eq!(browser.errors(), [""; 0]);
+}
+
+#[test]
+fn an_origin_that_hangs_is_named_while_its_client_still_waits() {
+    let origin = TcpListener::bind("127.0.0.1:0").unwrap();
+    let text = format!(
+        "admin.listen = '127.0.0.1:0'\ncontent.listen = '127.0.0.1:0'\norigin = [{{ name = 'web', url = 'http://{}' }}]",
+        origin.local_addr().unwrap()
+    );
+    let node = Node::start_file(&write_config("page-hang", &text));
+    let mut client = connect(node.address("files http://"));
+    client.write_all(b"GET /web/file HTTP/1.1\r\nhost: node\r\n\r\n").unwrap();
+    fleet_of(&node, |fleet| fleet["upstreams"][0]["problem"].is_string());
+    assert_has(&node.run("status --all", 0), &["OUTAGE: origin web hangs", "nodes: healthy (1)"]);
 }
 
 #[test]

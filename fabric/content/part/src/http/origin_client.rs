@@ -6,6 +6,7 @@
 //! | `login` | the node's own tokens for a registry |
 //! | `refreshes` | the queue of background revalidations |
 //! | `health`, `recent` | the circuit breaker for requests, and recent problems for `smartswitch status` |
+//! | `hang` | notices an origin that answers no request |
 //! | `loops` | finds origins whose `url` leads back to a node |
 //! | `outage` | tells a lasting failure from a single error |
 //! | `breaker` | the circuit breaker for connections to a registry |
@@ -18,6 +19,7 @@ pub(crate) mod connections;
 pub(crate) mod connector;
 mod dial;
 pub(crate) mod exchange;
+pub(super) mod hang;
 pub(crate) mod health;
 pub(crate) mod login;
 pub(crate) mod loops;

@@ -28,6 +28,7 @@ use super::members::Members;
 use super::message::rate_limit::LastRateLimit;
 use super::origin_client::client::{Client, Dialer};
 use super::origin_client::exchange::Server;
+use super::origin_client::hang::{CHECK_INTERVAL, HangWatch};
 use super::origin_client::health::Health;
 use super::origin_client::outage::Outage;
 use super::origin_client::recent::Recent;
@@ -68,6 +69,7 @@ pub(super) struct State {
     pub(super) metrics: Arc<OriginMetrics>,
     responses: Arc<Responses>,
     pub(super) health: Health,
+    hang_watch: Arc<HangWatch>,
     pub(super) outage: Outage,
     pub(super) budget: Arc<OriginBudget>,
     pub(super) refreshes: Arc<Refreshes>,
@@ -263,6 +265,7 @@ impl HttpOrigins {
             budget: Arc::clone(&state.budget),
             rate_limit: Arc::clone(&state.rate_limit),
             last_rate_limit: Arc::clone(&state.last_rate_limit),
+            hang_watch: Arc::clone(&state.hang_watch),
             clock: self.clock,
         };
         Arc::new(HttpOrigin {
@@ -298,6 +301,18 @@ impl HttpOrigins {
     /// Returns the bytes that all origins have sent, headers included.
     pub(crate) fn received(&self) -> u64 {
         self.dialer.received()
+    }
+
+    /// Names each origin that hangs in the status, for as long as it does. Never returns.
+    pub(crate) async fn watch_hangs(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            for state in self.states.lock().values() {
+                if let Some(silence) = state.hang_watch.check() {
+                    state.responses.note_hang(silence);
+                }
+            }
+        }
     }
 
     /// Returns the number of requests that bypassed the cache, by reason.

@@ -35,12 +35,16 @@ impl Problem {
 }
 
 impl Failures {
-    /// Notes a failed request. `problem` returns a text of the form `problem; remedy`, which is logged once for each outage.
+    /// Notes a failed request. `problem` returns a text of the form `problem; remedy`.
     pub(super) fn note_failure(&self, problem: impl FnOnce() -> String) {
-        if self.in_a_row.fetch_add(1, Ordering::Relaxed) < MAX_FAILURES - 1 {
-            return;
+        if self.in_a_row.fetch_add(1, Ordering::Relaxed) >= MAX_FAILURES - 1 {
+            self.note_problem(problem());
         }
-        let text = problem();
+    }
+
+    /// Notes that the origin fails now. The log gets one text for each outage.
+    pub(super) fn note_problem(&self, text: String) {
+        self.in_a_row.fetch_max(MAX_FAILURES, Ordering::Relaxed);
         let mut problem = self.problem.lock();
         if !problem.as_ref().is_some_and(Problem::lasts) {
             tracing::warn!("{text}");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
 use fabric_content::sources::OriginBudget;
@@ -11,6 +11,7 @@ use fabric_web::rate_limit::RateLimit;
 use futures_util::future::BoxFuture;
 use node_budget::Budget;
 
+use super::hang::HangWatch;
 use super::recent::Recent;
 use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
@@ -72,6 +73,7 @@ pub(crate) struct Client {
     /// The note for `smartswitch status` that the origin is rate-limiting this node's requests.
     pub(crate) rate_limit: Arc<Recent>,
     pub(crate) last_rate_limit: Arc<LastRateLimit>,
+    pub(crate) hang_watch: Arc<HangWatch>,
     pub(crate) clock: WallClock,
 }
 
@@ -80,7 +82,10 @@ impl Client {
     pub(crate) async fn send(&self, outgoing: &Outgoing, body: Body) -> Result<Response, UpstreamError> {
         let context = trace::origin_request(&outgoing.method, &outgoing.uri);
         let note_failure = |error: &UpstreamError| trace::note_error(&context, error.reason().name(), "");
+        // The response to an upload waits for its client.
+        let _waiting = body.is_end_stream().then(|| self.hang_watch.wait());
         let response = self.transport.send(outgoing, body).await.inspect_err(note_failure)?;
+        self.hang_watch.note_response();
         let status = response.status();
         trace::note_status(&context, status, status.is_client_error() || status.is_server_error());
         if matches!(status.as_u16(), 429 | 503) {

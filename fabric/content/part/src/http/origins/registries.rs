@@ -43,8 +43,9 @@ impl HttpOrigins {
                 let config = patterns.config.origin(registry).ok_or(())?;
                 // Share the section's counters, status notes and bandwidth limit among its registries.
                 // Give each registry its own circuit breaker and the other state, so that one failing registry stops no other.
-                let State { metrics, responses, limiter, stale, rate_limit, last_rate_limit, .. } =
-                    &*patterns.state;
+                let State {
+                    metrics, responses, limiter, stale, rate_limit, last_rate_limit, hang_watch, ..
+                } = &*patterns.state;
                 let state = State {
                     metrics: Arc::clone(metrics),
                     responses: Arc::clone(responses),
@@ -52,6 +53,7 @@ impl HttpOrigins {
                     stale: Arc::clone(stale),
                     rate_limit: Arc::clone(rate_limit),
                     last_rate_limit: Arc::clone(last_rate_limit),
+                    hang_watch: Arc::clone(hang_watch),
                     ..State::default()
                 };
                 Ok::<_, ()>(self.configured(
