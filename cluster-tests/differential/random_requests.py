@@ -11,6 +11,9 @@ from .settings import Fault
 from .tokens import ANONYMOUS, ROTATION_S, Token, expiring_token, parse_token
 
 RANGE_LENGTHS = (1, 5000, 70_000, MIB, 3 * MIB, 8 * MIB)
+# The number of ranges that a client reads in one pattern. Their length lets a node fetch ahead after about half of them.
+PATTERN_RANGES = 10
+PATTERN_RANGE_BYTES = MIB // 8
 
 
 def whole_request(file: File, faults: frozenset[Fault], choices: random.Random) -> Request:
@@ -25,6 +28,19 @@ def range_request(file: File, faults: frozenset[Fault], choices: random.Random) 
     headers = whole_request(file, faults, choices).headers
     headers["range"] = random_range(file.versions[-1].length, choices)
     return Request(file, headers)
+
+
+def pattern_requests(file: File, faults: frozenset[Fault], choices: random.Random) -> list[Request]:
+    """Returns the ranges of one reader near the start of a file: consecutive, overlapping or scattered ones."""
+    headers = whole_request(file, faults, choices).headers
+    consecutive = [index * PATTERN_RANGE_BYTES for index in range(PATTERN_RANGES)]
+    overlapping = [first * 7 // 8 for first in consecutive]
+    scattered = [choices.randrange(MIB) for _ in range(PATTERN_RANGES)]
+    requests = []
+    for index, first in enumerate(choices.choice([consecutive, overlapping, scattered])):
+        own = {REQUEST_ID: f"{headers[REQUEST_ID]}-{index}", "range": f"bytes={first}-{first + PATTERN_RANGE_BYTES - 1}"}
+        requests.append(Request(file, headers | own))
+    return requests
 
 
 def random_request(file: File, faults: frozenset[Fault], choices: random.Random) -> Request:

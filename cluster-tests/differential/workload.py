@@ -17,7 +17,7 @@ from .fleet import CacheNode
 from .history import REQUEST_ID, History
 from .http1 import Pipeline
 from .http2 import Multiplexer
-from .random_requests import random_request, range_request, whole_request
+from .random_requests import pattern_requests, random_request, range_request, whole_request
 from .results import Results
 from .settings import Fault, Settings
 from .transport import Transport
@@ -60,7 +60,15 @@ class Workload:
                 clients.create_task(self.run_large_file_client())
 
     async def run_client(self) -> None:
-        weights = {self.single: 30, self.range_then_whole: 10, self.batch: 40, self.repetition: 14, self.crowd: 6, self.uploads: 15}
+        weights = {
+            self.single: 30,
+            self.range_then_whole: 10,
+            self.patterns: 6,
+            self.batch: 40,
+            self.repetition: 14,
+            self.crowd: 6,
+            self.uploads: 15,
+        }
         while self.started_requests < self.settings.requests:
             number = next(self.scenario_numbers)
             choices = self.settings.choices(f"scenario {number}")
@@ -94,6 +102,19 @@ class Workload:
             self.schedule_change(file, 0, choices)
             await asyncio.sleep(0.1)
         await self.read_whole(file, node, choices)
+
+    async def patterns(self, newest_file: int, choices: random.Random) -> None:
+        """Two clients read the longest of some new files in short ranges. Sometimes the file changes meanwhile."""
+        files = [self.catalog.lookup(newest_file + ahead) for ahead in range(3, 7)]
+        file = max(files, key=lambda file: file.versions[-1].length)
+        await asyncio.gather(self.read_pattern(file, choices), self.read_pattern(file, choices))
+
+    async def read_pattern(self, file: File, choices: random.Random) -> None:
+        node = self.choose_node(choices)
+        for request in pattern_requests(file, self.settings.faults, choices):
+            if choices.random() < 0.03:
+                self.schedule_change(file, choices.uniform(0, 0.1), choices)
+            await self.fetch([request], self.choose_node(choices, preferred=node.number), Protocol.HTTP1, choices)
 
     async def single(self, newest_file: int, choices: random.Random) -> None:
         """One request has a connection to itself."""
