@@ -70,7 +70,8 @@ fn another_rack_does_not_wait_for_a_first_request_that_hangs() {
 #[test]
 fn a_peer_with_the_rest_of_a_file_repeats_a_revalidation_that_hangs() {
     let file = random(1, 4 * MIB);
-    let bob = ("authorization", "Bearer bob");
+    // The range is signed, so that the request for the gap cannot be node 0's revalidation.
+    let bob = ("authorization", "AWS4-HMAC-SHA256 Credential=bob/eu, SignedHeaders=host;range, Signature=1");
     let requests: &AtomicUsize = Box::leak(Box::default());
     let end_of_test = Flag::new();
     let origin = Origin::start(move |request| {
@@ -84,13 +85,13 @@ fn a_peer_with_the_rest_of_a_file_repeats_a_revalidation_that_hangs() {
     get(&nodes.url(1, "web/a"), &[ALICE]).assert(200, file);
     let url = nodes.url(0, "web/a");
     get(&url, &[ALICE, ("range", "bytes=0-99")]).assert(206, &file[..100]);
-    let reader = std::thread::spawn(move || get(&url, &[bob]));
+    let reader = std::thread::spawn(move || get(&url, &[bob, ("range", "bytes=0-")]));
     wait_true("the peer's revalidation", || requests.load(SeqCst) > 1);
     // Freeze node 0, so that it cannot give up on node 1 and fetch the file from the origin itself.
     nodes[0].signal(Signal::SIGSTOP);
     wait_true("a hedged revalidation", || requests.load(SeqCst) > 2);
     nodes[0].signal(Signal::SIGCONT);
-    reader.join().unwrap().assert(200, file);
+    reader.join().unwrap().assert(206, file);
     end_of_test.set();
 }
 

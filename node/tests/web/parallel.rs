@@ -51,8 +51,8 @@ fn gaps_are_requested_together() {
     const STEP: usize = 100_000;
     let (file, gaps) = (random(1, 12 * STEP), AtomicUsize::new(0));
     let origin = Origin::start(move |request| {
-        let is_gap = request.header("user-agent") == "whole" && request.header("if-none-match").is_empty();
-        // The first gap shows that the origin serves ranges.
+        let is_gap = request.header("user-agent") == "whole";
+        // The first gap is the revalidation, and shows that the origin serves ranges.
         if is_gap && gaps.fetch_add(1, SeqCst) > 0 {
             wait("all gaps", || (gaps.load(SeqCst) >= 6).then_some(()));
         }
@@ -63,5 +63,5 @@ fn gaps_are_requested_together() {
         get(&nodes.url(0, "web/a"), &[("range", &format!("bytes={start}-{}", start + STEP - 1))]);
     }
     get(&nodes.url(0, "web/a"), &[("user-agent", "whole")]).assert(200, file);
-    assert_eq!(origin.requests().len(), 6 + 1 + 6);
+    assert_eq!(origin.requests().len(), 6 + 6);
 }
