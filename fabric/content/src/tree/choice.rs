@@ -67,7 +67,7 @@ struct Search<'a> {
     racks: Racks<'a>,
     /// The node that has fetched a span with the reader's next byte.
     span_fetcher: Option<NodeId>,
-    /// The nodes whose clients have requested the part that the reader is in.
+    /// The nodes that download the same parts as the reader.
     crowd: &'a BTreeSet<NodeId>,
 }
 
@@ -75,7 +75,7 @@ struct Search<'a> {
 pub(super) fn decide(tree: &mut Tree, now: Instant, node: NodeId, claim: &Claim, racks: Racks<'_>) {
     let position = claim.stripes[0].position.max(claim.stripes[1].position);
     let span_fetcher = tree.span_fetcher(position);
-    let crowd = &tree.requests.crowd_at(node, position);
+    let crowd = &tree.requests.crowd_at(now, node, position);
     let both = Search { now, node, claim, stripes: &Stripe::BOTH, racks, span_fetcher, crowd };
     if tree.members[&node].reads_origin() {
         tree.attach(node, Stripe::Odd, Some(Source::Origin));
@@ -178,6 +178,8 @@ impl Search<'_> {
         let is_slow = |node: NodeId, stripe| {
             tree.members.get(&node).is_some_and(|member| member.is_reading() && member.link(stripe).is_slow())
         };
+        // Concurrent parts reach their even and their odd chunks at the same time. So each stripe pauses while the other one flows.
+        let tolerated = if tree.requests.is_in_crowd(self.node) { LASTING } else { 0 };
         self.stripes.iter().any(|&stripe| {
             let link = tree.members[&self.node].link(stripe);
             // The pause doubles with each move that did not help, because the reader itself may be slow.
@@ -186,7 +188,7 @@ impl Search<'_> {
             let grandparent = tree.members[&parent].link(stripe).parent();
             let slow_above = u32::from(is_slow(parent, stripe))
                 + if grandparent.is_some_and(|node| is_slow(node, stripe)) { 2 } else { 0 };
-            may_move && link.slow_claims > slow_above
+            may_move && link.slow_claims > tolerated + slow_above
         })
     }
 

@@ -15,6 +15,8 @@ const MAX_REQUESTS: usize = 256;
 const REQUEST_TTL: Duration = Duration::from_secs(30);
 /// How long a crowd is expected to want the following parts too, after a further node has requested one of its parts.
 const CROWD_TTL: Duration = Duration::from_secs(5);
+/// The time within which a client's threads send their requests, in any order.
+const CONCURRENT: Duration = Duration::from_millis(500);
 /// The number of remembered node ids that take as much memory as one member of a tree.
 const IDS_PER_MEMBER: usize = 16;
 /// The memory of a range without its nodes, in node ids.
@@ -35,19 +37,29 @@ struct Request {
 
 impl Requests {
     /// Notes that a client of `node` requests `range`. `root` is the node that fetches for the tree.
-    pub(super) fn note(&mut self, now: Instant, node: NodeId, range: &Range<u64>, root: Option<NodeId>) {
+    ///
+    /// Returns `true` if only other nodes had requested the range.
+    pub(super) fn note(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        range: &Range<u64>,
+        root: Option<NodeId>,
+    ) -> bool {
         self.expire(now);
         if let Some(request) = self.0.iter_mut().find(|request| request.range == *range) {
-            if request.nodes.insert(node) && root.is_some_and(|root| request.nodes.contains(&root)) {
+            let has_joined = request.nodes.insert(node);
+            if has_joined && root.is_some_and(|root| request.nodes.contains(&root)) {
                 request.shared_at = Some(now);
             }
-            return;
+            return has_joined;
         }
         let shared_at = self.crowd_before(now, range.start);
         if self.0.len() == MAX_REQUESTS {
             self.0.pop_front();
         }
         self.0.push_back(Request { range: range.clone(), nodes: [node].into(), began: now, shared_at });
+        false
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
@@ -70,12 +82,16 @@ impl Requests {
         self.0.iter().any(|request| request.nodes.len() > 1 && request.nodes.contains(&node))
     }
 
-    /// Returns the nodes that have requested the same part as `node`, with the byte at `position`.
-    pub(super) fn crowd_at(&self, node: NodeId, position: u64) -> BTreeSet<NodeId> {
-        let is_wanted = |request: &&Request| {
-            is_part(&request.range) && request.range.contains(&position) && request.nodes.contains(&node)
+    /// Returns the nodes that download parts together with `node`, which has reached the byte at `position`.
+    pub(super) fn crowd_at(&self, now: Instant, node: NodeId, position: u64) -> BTreeSet<NodeId> {
+        if !self.is_in_crowd(node) {
+            return BTreeSet::new();
+        }
+        let parts = self.0.iter().filter(|request| request.nodes.len() > 1 && is_part(&request.range));
+        let is_current = |part: &&Request| {
+            now < part.began + CONCURRENT || part.range.contains(&position) && part.nodes.contains(&node)
         };
-        self.0.iter().rfind(is_wanted).map(|request| request.nodes.clone()).unwrap_or_default()
+        parts.filter(is_current).flat_map(|part| part.nodes.iter().copied()).collect()
     }
 
     /// Returns the memory in units of one member of a tree.

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{Racks, State, Tree};
 use crate::chunk::CHUNK_LEN;
 use crate::claim::Source;
-use crate::span::{Location, MIN_SPAN, Order, Query};
+use crate::span::{Location, MIN_SPAN, Order, Query, is_part};
 use crate::topology::closeness;
 
 /// Maximum number of spans of an object. The oldest one makes room.
@@ -18,6 +18,8 @@ const MAX_SPANS: usize = 4096;
 const IN_FLIGHT: Duration = Duration::from_secs(30);
 /// After one reader has been sent straight to a span's fetcher, others use the tree for so long. They may be a crowd.
 const BUSY: Duration = Duration::from_secs(2);
+/// Maximum number of nodes in the chain behind a span's fetcher. Each one adds a delay.
+const MAX_CHAIN: u8 = 3;
 
 #[derive(Clone, Debug)]
 pub(super) struct Span {
@@ -25,6 +27,9 @@ pub(super) struct Span {
     fetcher: NodeId,
     began: Instant,
     busy_until: Instant,
+    /// The last node of the [chain](Tree::join_chain) that begins at the fetcher, and the number of nodes behind the fetcher.
+    chain_end: NodeId,
+    chain_len: u8,
 }
 
 impl Tree {
@@ -38,9 +43,7 @@ impl Tree {
                 order: Order::TreeFirst,
             };
         }
-        if query.may_stripe {
-            self.requests.note(now, node, range, self.fetcher);
-        }
+        let has_joined = query.may_stripe && self.requests.note(now, node, range, self.fetcher);
         // Ranges with different borders would each be fetched in full.
         let inside = range.start + CHUNK_LEN..range.end;
         self.is_shared |=
@@ -56,17 +59,27 @@ impl Tree {
             // The root fetches the parts of a crowd. Any other fetcher would have to send them to the root and to its own children.
             let is_for_crowd = racks(root).is_some() && self.requests.continues_crowd(now, range.start);
             let fetcher = if is_for_crowd { root } else { node };
-            self.spans.push_back(Span { range: range.clone(), fetcher, began: now, busy_until: now });
+            self.spans.push_back(Span {
+                range: range.clone(),
+                fetcher,
+                began: now,
+                busy_until: now,
+                chain_end: fetcher,
+                chain_len: 0,
+            });
             if fetcher == node {
                 return self.location_for_fetcher(node, range.start);
             }
             return Location { peer: Some(Source::Parent(fetcher)), order: Order::TreeFirst };
         }
         let Some(index) = found else { return Location::default() };
-        let Span { range: Range { end, .. }, fetcher, began, busy_until } = self.spans[index];
+        let Span { range: Range { end, .. }, fetcher, began, busy_until, .. } = self.spans[index];
         let may_wait = now < began + IN_FLIGHT && range.end <= end;
         if fetcher == node {
             return if may_wait { self.location_for_fetcher(node, range.start) } else { Location::default() };
+        }
+        if has_joined && let Some(parent) = self.join_chain(now, node, index, range, racks) {
+            return Location { peer: Some(Source::Parent(parent)), order: Order::PeerFirst };
         }
         let peer =
             Some(if may_wait && !self.is_shared { Source::Parent(fetcher) } else { Source::Holder(fetcher) });
@@ -75,6 +88,34 @@ impl Tree {
         }
         self.spans[index].busy_until = now + BUSY;
         Location { peer, order: Order::PeerFirst }
+    }
+
+    /// Appends `node` to the chain of the span at `index`, and returns the node before it. `None` if it should get `range` otherwise.
+    ///
+    /// Racks that begin a download at the same moment each win some of its first parts. Their fetchers send stripes in the tree too,
+    /// so each can afford only one copy of its own part.
+    fn join_chain(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        index: usize,
+        range: &Range<u64>,
+        racks: Racks<'_>,
+    ) -> Option<NodeId> {
+        let span = &self.spans[index];
+        let is_new_part = is_part(range) && span.range == *range && now < span.began + BUSY;
+        if !is_new_part
+            || self.is_shared
+            || self.fetcher == Some(span.fetcher)
+            || span.chain_len == MAX_CHAIN
+            || self.has_nearer_member(node, span.chain_end, racks)
+        {
+            return None;
+        }
+        let span = &mut self.spans[index];
+        span.chain_len += 1;
+        span.busy_until = now + BUSY;
+        Some(std::mem::replace(&mut span.chain_end, node))
     }
 
     /// Whether the spans are at several nodes. The directory does not know which one has which.

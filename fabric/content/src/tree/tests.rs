@@ -221,6 +221,9 @@ fn the_first_reader_of_a_span_fetches_it_and_a_crowd_uses_the_tree() {
     readers.join(1);
     assert_eq!(locate(readers, 2, 8..16, true), (Order::NoTree, Some(Source::Holder(id(1)))));
     assert_eq!(locate(readers, 3, 8..16, true), (Order::PeerFirst, parent));
+    for (node, before) in [(8, 3), (9, 8)] {
+        assert_eq!(locate(readers, node, 8..16, true), (Order::PeerFirst, Some(Source::Parent(id(before)))));
+    }
     assert_eq!(locate(readers, 4, 8..16, true), (Order::TreeFirst, parent));
     assert_eq!(locate(readers, 4, 12..16, false), (Order::TreeFirst, parent));
     assert_eq!(locate(readers, 5, 12..16, true), (Order::NoTree, holder));

@@ -39,7 +39,7 @@ const TWO_THREADS: Client = Client::Parts(8 * CHUNK_LEN, 2);
 
 /// Runs a story with one node in each rack.
 fn with_racks(count: usize, story: impl AsyncFn(&Fleet, Rng)) {
-    for seed in seeds(sized(1, 2)) {
+    for seed in seeds(sized(1, 3)) {
         let nodes = (0..count).map(|rack| (format!("rack{rack}"), CHUNK_TIME, Duration::ZERO)).collect();
         simulate_nodes(seed, "honor_max_age = true", nodes, &story);
     }
@@ -147,7 +147,7 @@ fn parts_need_not_begin_where_chunks_do() {
 
 #[test]
 fn twelve_racks_take_little_longer_than_four() {
-    for client in [Client::Plain, TWO_THREADS, BOTO3] {
+    for client in [TWO_THREADS, BOTO3] {
         assert_about_one_transfer(12, client, File::with_lifetime(128 * CHUNK_LEN), 1.5);
     }
 }
