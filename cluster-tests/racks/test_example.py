@@ -90,7 +90,7 @@ def the_commands_show_the_nearest_copy() -> None:
 
     wait("`where` to name both racks", lambda: holders() == ["tor1", "tor2"], timeout_s=60, interval_s=1)
     saved = re.findall(r"saved +(\S+) MiB", on("tor2", "smartswitch hdfs status"))
-    spared = on("tor1", "smartswitch status --all --find tor2").split()[-2]
+    spared = re.findall(r"(\S+) MiB", on("tor1", "smartswitch status --all --find tor2"))[-1]
     # The two commands round to different digits.
     expect(saved and abs(float(saved[0]) - float(spared)) < 0.06, f"rack 2 has saved {saved} MiB, and spared {spared}")
     hits = fleet()["traffic"]["memcached"]["hits"]

@@ -75,7 +75,7 @@ const drawHeader = (name, stale) => {
   document.title = `${stale ? "No answer · " : ""}${name} · SmartSwitch`;
   update(byId("name"), [new Text(name)]);
   const through = otherNode() && fleet ? `, seen through ${members.get(fleet.node)?.name}` : "";
-  const uptime = status && !stale ? `, up ${duration(status.node.uptime_seconds)}` : "";
+  const uptime = status && !stale ? `, ${unbroken(`up ${duration(status.node.uptime_seconds)}`)}` : "";
   update(byId("about"), [new Text(`SmartSwitch ${status?.node.version ?? ""}`.trim() + uptime + through)]);
   const state = stale ? node("span", { class: "bad" }, "● no answer") : node("span", { class: "good" }, "● live");
   update(byId("state"), [status || stale ? state : new Text("connecting")]);

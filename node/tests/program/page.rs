@@ -14,7 +14,7 @@ use cluster_tests::loopback::free_address;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Node, agent, assert_has, wait};
+use crate::support::{Node, agent, ask, assert_has, wait};
 use racks::{MIB, Racks, fleet_of};
 
 /// Checks that the page fits a phone and a laptop. With a folder in `SMARTSWITCH_SCREENSHOTS`, leaves pictures there.
@@ -185,6 +185,32 @@ fn the_page_draws_the_sections_of_all_services() {
     assert_eq!(browser.errors(), [""; 0]);
 }
 
+#[test]
+#[cfg(feature = "dpdk")]
+fn root_the_status_and_the_page_list_filters_and_ndn() {
+    use crate::support::{said, write_config};
+
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("this test needs root");
+    said(std::process::Command::new("ip").args(["link", "set", "lo", "up"]), 0);
+    let text = format!(
+        r#"admin.listen = '127.0.0.1:0'
+        node.address = '192.0.2.254/24'
+        content.clients = ['192.0.2.0/24']
+        filter = [{{ name = 'errors', port = 514, where = 'message.contains("<b>")' }}]
+        dataplane = {{ cores = [{}], huge_pages = 'never', host_interface = 'ss0', port = [{{ name = 'clients', device = 'net_ring0' }}] }}"#,
+        nix::sched::sched_getcpu().unwrap()
+    );
+    let node = Node::start_file(&write_config("page-filters", &text));
+    let services = ["filter errors (udp port 514)", "0 datagrams matched", "NDN udp://192.0.2.254:6363"];
+    assert_has(&node.run("status", 0), &services);
+    let browser = Browser::start();
+    browser.open(&format!("http://{}/", node.admin));
+    browser.wait_for_text("#parts", &services);
+    browser.wait_for_row("#sections", "errors", &[("Where", r#"message.contains("<b>")"#), ("Matched", "0")]);
+    check_layout(&browser, "switch");
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
 /// Makes the picture in the README. CONTRIBUTING.md has the command.
 #[test]
 #[ignore = "writes docs/admin.png, and takes more than two minutes"]
@@ -207,10 +233,8 @@ fn screenshot() {
                 format!("/models/small.bin?{file}")
             },
         );
-        racks.nodes[node].ask(&format!(
-            "get a{0} b{file}\r\nset b{file} 0 0 1\r\n1\r\nset a{0} 0 0 1\r\n1\r\n",
-            random.below(99)
-        ));
+        let gets = format!("get a{}\r\nget b\r\n", random.below(4));
+        ask(racks.nodes[node].pool("sessions"), &gets.repeat(1 + random.below(4)));
         std::thread::sleep(Duration::from_millis(200));
     }
     browser.wait_for_text("#transfers", &["3 readers"]);

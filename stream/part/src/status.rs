@@ -107,7 +107,7 @@ impl KafkaPart {
         let of_brokers = self.retries.faults().into_iter().find(|fault| names_outage(fault));
         Upstream {
             kind: "kafka".to_owned(),
-            name: brokers.join(","),
+            name: brokers.join(", "),
             traffic,
             problem: self.no_broker().or(of_brokers),
         }

@@ -19,7 +19,7 @@ impl ContentPart {
         let own = self.files.own();
         for upstream in origins.responses.upstreams() {
             sum.add(&upstream.traffic);
-            let is_used = own.contains_key(&upstream.name) || upstream.traffic.requests > 0;
+            let is_used = own.contains_key(&upstream.name) || upstream.traffic != Traffic::default();
             if is_used && !upstream.name.is_empty() {
                 report.upstreams.push(upstream);
             }

@@ -100,16 +100,16 @@ fn describe_pool(state: &PoolState, servers: &ServerList) -> PoolStatus {
     }
 }
 
-/// Returns what the clients of a pool have sent and got. A get of several keys counts as one lookup.
+/// Returns what the clients of a pool have sent and got. A get of several keys that passes to one server counts as one lookup.
 fn traffic(counters: &BTreeMap<String, u64>) -> Traffic {
     let sum = |names: &[&str]| names.iter().filter_map(|name| counters.get(*name)).sum::<u64>();
     let hits = sum(&["hits"]);
-    let forwarded = sum(&["redirected", "gathered"]);
+    let unsplit = hits.saturating_sub(sum(&["gathered_hits"])) + sum(&["redirected"]);
     let failures = sum(&FAILURES);
     Traffic {
-        requests: hits + forwarded + failures + sum(&["broadcasts"]) + sum(&REFUSALS),
+        requests: unsplit + failures + sum(&["gathered", "broadcasts"]) + sum(&REFUSALS),
         failures,
-        lookups: hits + forwarded.saturating_sub(sum(&["writes"])),
+        lookups: (unsplit + sum(&["gathered_keys"])).saturating_sub(sum(&["writes"])),
         hits,
         ..Traffic::default()
     }
@@ -166,4 +166,17 @@ fn collect_pool(state: &PoolState, metrics: &mut Metrics) {
     metrics.gauge("smartswitch_pool_writes_in_flight", help, &labels, coherence.in_flight as f64);
     let help = "Invalidations of the whole hot-key cache.";
     metrics.counter("smartswitch_pool_voided_total", help, &labels, coherence.pool_bumps);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_multi_get_is_one_request_and_each_key_a_lookup() {
+        let counters = [("gathered", 500), ("gathered_keys", 5000), ("gathered_hits", 500), ("hits", 520)];
+        let Traffic { requests, lookups, hits, .. } =
+            traffic(&counters.map(|(name, count)| (name.to_owned(), count)).into());
+        assert_eq!([requests, lookups, hits], [520, 5020, 520]);
+    }
 }

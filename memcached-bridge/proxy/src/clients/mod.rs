@@ -263,7 +263,10 @@ impl Clients {
     /// Counts and traces a request that could not be sent to all of its servers.
     pub(crate) fn count_failed(&mut self, request: &ClientRequest<'_>, slot: ReplySlot, outcome: Outcome) {
         self.context.tracer.failed(request.client, slot, outcome);
-        self.table[request.client].count_failure(slot, &mut self.context);
+        // A request beyond the pool's limits is its client's fault.
+        if outcome != Outcome::Refused {
+            self.table[request.client].count_failure(slot, &mut self.context);
+        }
         self.requests[usize::from(self.table[request.client].pool)].count(request.parsed.verb, outcome);
     }
 

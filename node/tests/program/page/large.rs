@@ -44,7 +44,7 @@ fn answer(number: u64, seconds: u64, fails: bool) -> (NodeId, Rack, Answer) {
         },
         upstream("origin", if fails { ODD } else { "registry" }, traffic(30, 2)),
         upstream("hdfs", "warehouse", traffic(20, 2)),
-        upstream("kafka", "broker-1.example:9092,broker-2.example:9092", traffic(45, 8)),
+        upstream("kafka", "broker-1.example:9092, broker-2.example:9092", traffic(45, 8)),
     ];
     let services = [
         ("files", Traffic { failures, bypasses, ..traffic(90, 1) }),

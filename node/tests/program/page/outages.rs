@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::net::TcpListener;
 
 use cluster_tests::browser::Browser;
+use cluster_tests::loopback::Service;
 use nix::sys::signal::Signal;
 
 use super::check_layout;
@@ -29,7 +30,7 @@ fn an_origin_and_a_server_that_fail_are_listed_once_until_they_return() {
     browser.wait(NO_OUTAGE);
 
     racks.stop_origin();
-    racks.servers.iter_mut().for_each(|server| server.kill());
+    racks.servers.iter_mut().for_each(Service::kill);
     (0..12).for_each(|request| racks.get(request % 2, "/models/small.bin"));
     ask(pool, &"get key\r\n".repeat(100));
     browser.wait_for_row("#outages", "origin models", &[("Requests", "15"), ("Failed", "12")]);

@@ -56,7 +56,7 @@ impl Racks {
             let text = format!(
                 "node = {{ name = 'tor-{id}', id = '{id}', rack = '{site}/row1/r{id}', data = '{here}/data-{id}' }}
                 admin.listen = '{admin}'
-                pool = [{{ name = 'sessions', listen = '127.0.0.1:0', server = [{{ name = '{mc0}' }}, {{ name = '{mc1}' }}] }}]
+                pool = [{{ name = 'sessions', listen = '127.0.0.1:0', coherence = 'fabric', server = [{{ name = '{mc0}' }}, {{ name = '{mc1}' }}] }}]
                 embedded.listen = '127.0.0.1:0'
                 content.listen = '127.0.0.1:0'
                 directory.founders = ['1']

@@ -108,10 +108,10 @@ impl HttpOrigin {
     pub(super) fn note_stale(&self, reason: Reason) {
         let (cause, remedy) = match reason {
             Reason::Timeout => {
-                ("is slow or hangs", "check its load, and repeat a job that has missed a new release")
+                ("was slow or hung", "check its load, and repeat a job that has missed a new release")
             }
-            Reason::OriginError => ("answers with errors", "check its health and its rate limit"),
-            _ => ("is unreachable", "check it, and this node's route to it"),
+            Reason::OriginError => ("answered with errors", "check its health and its rate limit"),
+            _ => ("was unreachable", "check it, and this node's route to it"),
         };
         self.state.stale.note(format!(
             "origin {} {cause}, so cached pages and files were served stale; {remedy}",

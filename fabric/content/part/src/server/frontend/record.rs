@@ -45,6 +45,8 @@ pub(super) struct Record {
     /// Present once the headers are ready.
     status: Option<StatusCode>,
     outcome: Option<Outcome>,
+    /// Whether the response is a hit, here or at a peer, and so shows nothing about the origin's health.
+    is_unconfirmed: bool,
     bytes: u64,
     body: BodyState,
     /// Present if the request is logged or traced.
@@ -102,6 +104,7 @@ impl Record {
             metrics: None,
             status: None,
             outcome: None,
+            is_unconfirmed: false,
             bytes: 0,
             body: BodyState::Flowing,
             details,
@@ -125,6 +128,13 @@ impl Record {
         let status = response.status();
         self.status = Some(status);
         self.outcome = response.extensions().get().copied();
+        self.is_unconfirmed = match self.outcome {
+            Some(Outcome::Hit) => true,
+            Some(Outcome::Miss(_) | Outcome::Partial) => {
+                fabric_web::outcome::is_unconfirmed(response.headers())
+            }
+            _ => false,
+        };
         self.count_wait(wait);
         if let Some((metrics, outcome)) = self.metrics.take().zip(self.outcome) {
             metrics.count_request(outcome);
@@ -190,7 +200,7 @@ impl Record {
                     format!("the client of the last one gave up after {} s", duration.as_secs())
                 });
             }
-            Ending::Complete if self.outcome != Some(Outcome::Hit) => {
+            Ending::Complete if !self.is_unconfirmed => {
                 responses
                     .failures
                     .note_response(self.bytes > 0 && self.outcome != Some(Outcome::Revalidated));
