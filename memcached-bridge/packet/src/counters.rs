@@ -6,7 +6,7 @@ fabric_dataplane::counters! {
     pub struct PoolCounters {
         /// Writes that waited for other nodes to invalidate their keys.
         postponed,
-        /// Single-key requests answered from the hot-key cache, including cached misses.
+        /// Keys that the hot-key cache answered, including cached misses.
         hits,
         /// Requests sent on to a server by rewriting the destination MAC.
         redirected,
@@ -14,6 +14,10 @@ fabric_dataplane::counters! {
         hairpinned,
         /// Requests for several keys that the node put together from its cache and several servers.
         gathered,
+        /// Keys of the requests that the node split among its cache and several servers.
+        gathered_keys,
+        /// Keys of split requests that the hot-key cache answered. They also count as hits.
+        gathered_hits,
         /// Write-class commands seen on their way to a server.
         writes,
         /// Replies that acknowledged a write in flight.

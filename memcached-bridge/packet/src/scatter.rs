@@ -40,6 +40,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let Some(id) = self.begin_gather(client, parts, Merge::Values, context.now()) else {
             return Route::Ended;
         };
+        self.counters.gathered_keys += parts as u64;
         let mut arrived = Arrived::Waiting;
         for (part, key) in request.keys().enumerate() {
             let Some(state) = self.begin_part(id, part as u16, request, &key, view, context) else {
@@ -77,6 +78,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             && let Some(packet) = self.cached_part(key, request.with_cas(), view, context)
         {
             self.counters.hits += 1;
+            self.counters.gathered_hits += 1;
             self.count_read(key, AnsweredBy::Cache);
             let end = packet.bytes().len();
             return Some(self.gathers.arrive(gather, part, (0, 1), packet, (0, end)));
