@@ -79,7 +79,8 @@ impl Tree {
             return if may_wait { self.location_for_fetcher(node, range.start) } else { Location::default() };
         }
         if has_joined && let Some(parent) = self.join_chain(now, node, index, range, racks) {
-            return Location { peer: Some(Source::Parent(parent)), order: Order::PeerFirst };
+            // The node's parents in the tree may be behind it in the chain, and wait for it.
+            return Location { peer: Some(Source::Parent(parent)), order: Order::NoTree };
         }
         let peer =
             Some(if may_wait && !self.is_shared { Source::Parent(fetcher) } else { Source::Holder(fetcher) });

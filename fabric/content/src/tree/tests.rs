@@ -220,9 +220,8 @@ fn the_first_reader_of_a_span_fetches_it_and_a_crowd_uses_the_tree() {
     let (parent, holder) = (Some(Source::Parent(id(2))), Some(Source::Holder(id(2))));
     readers.join(1);
     assert_eq!(locate(readers, 2, 8..16, true), (Order::NoTree, Some(Source::Holder(id(1)))));
-    assert_eq!(locate(readers, 3, 8..16, true), (Order::PeerFirst, parent));
-    for (node, before) in [(8, 3), (9, 8)] {
-        assert_eq!(locate(readers, node, 8..16, true), (Order::PeerFirst, Some(Source::Parent(id(before)))));
+    for (node, before) in [(3, 2), (8, 3), (9, 8)] {
+        assert_eq!(locate(readers, node, 8..16, true), (Order::NoTree, Some(Source::Parent(id(before)))));
     }
     assert_eq!(locate(readers, 4, 8..16, true), (Order::TreeFirst, parent));
     assert_eq!(locate(readers, 4, 12..16, false), (Order::TreeFirst, parent));
