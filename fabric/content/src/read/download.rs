@@ -61,6 +61,7 @@ impl Downloads {
                 arrived: Notify::new(),
                 moved: Notify::new(),
                 requests: Mutex::default(),
+                widened: Mutex::default(),
                 upstreams: Mutex::default(),
                 verifier: OnceLock::new(),
                 first_peer: OnceLock::new(),
@@ -88,6 +89,8 @@ pub(super) struct Download {
     moved: Notify,
     /// The locks of the requests for gaps, by their first byte.
     requests: Mutex<HashMap<u64, Weak<AsyncMutex<()>>>>,
+    /// The ranges of the widened requests that have no response yet. Each of them holds the lock of its first byte.
+    widened: Mutex<Vec<Weak<Range<u64>>>>,
     /// The credentials of the readers of plain bytes, by their numbers in the plan.
     upstreams: Mutex<HashMap<u64, Arc<dyn Upstream>>>,
     pub(super) verifier: OnceLock<Arc<dyn Verifier>>,
@@ -135,12 +138,52 @@ impl Download {
     /// Takes the [lock](Self::request_lock) of a gap. If its holder takes too long, a new lock lets one more reader send a request.
     pub(super) async fn lock_request(&self, position: u64) -> OwnedMutexGuard<()> {
         loop {
-            let lock = self.request_lock(position);
-            if let Ok(guard) = timeout(LOCK_TIMEOUT, Arc::clone(&lock).lock_owned()).await {
+            if let Some(guard) = self.lock_request_in_time(position).await {
                 return guard;
             }
+        }
+    }
+
+    /// Takes the lock of a gap if no request for `position` is pending. Otherwise waits for that request, and returns `None`.
+    pub(super) async fn lock_request_or_wait(&self, position: u64) -> Option<OwnedMutexGuard<()>> {
+        let widened =
+            self.widened.lock().iter().filter_map(Weak::upgrade).find(|range| range.contains(&position));
+        let widened_start = widened.map(|range| range.start);
+        if widened_start.is_none()
+            && let Ok(guard) = self.request_lock(position).try_lock_owned()
+        {
+            return Some(guard);
+        }
+        self.lock_request_in_time(widened_start.unwrap_or(position)).await;
+        None
+    }
+
+    /// Takes the lock of a gap. After [`LOCK_TIMEOUT`], discards that lock and returns `None`.
+    async fn lock_request_in_time(&self, position: u64) -> Option<OwnedMutexGuard<()>> {
+        let lock = self.request_lock(position);
+        let guard = timeout(LOCK_TIMEOUT, Arc::clone(&lock).lock_owned()).await.ok();
+        if guard.is_none() {
             self.requests.lock().retain(|_, other| other.as_ptr() != Arc::as_ptr(&lock));
         }
+        guard
+    }
+
+    /// Notes a widened request for `range`, shortened so that it overlaps no other one. It is pending while the result exists.
+    /// Returns `None` if it would then end at `wanted_end` or earlier.
+    pub(super) fn add_widened(&self, mut range: Range<u64>, wanted_end: u64) -> Option<Arc<Range<u64>>> {
+        let mut widened = self.widened.lock();
+        widened.retain(|other| other.strong_count() > 0);
+        for other in widened.iter().filter_map(Weak::upgrade) {
+            if other.end > range.start {
+                range.end = range.end.min(other.start);
+            }
+        }
+        if range.end <= wanted_end {
+            return None;
+        }
+        let range = Arc::new(range);
+        widened.push(Arc::downgrade(&range));
+        Some(range)
     }
 
     /// Adds a transfer that brings `range`. Readers within its `reach` wait for it.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::download::Position;
 use super::plan::{Arrival, reserve_transfer};
 use super::seek::MAX_FINISHED_LEN;
-use super::transfer::{self, Failure, FirstGap, Gaps};
+use super::transfer::{self, Failure, FirstGap, GapRequest, Gaps};
 use super::{FRAME_TIMEOUT, Fragment, MIN_PAGE, Read, ReadError, Resolved, Run, STALL, Upstream, late};
 use crate::chunk::CHUNK_LEN;
 use crate::counters::add;
@@ -86,11 +86,13 @@ impl Reader {
 
     /// Returns the first gap of plain bytes, for a front end that requests it itself. With `may_widen`, the gap of a densely read object
     /// extends beyond the range. Returns `None` if no byte is missing, if there is no memory, or if a peer wants only a stripe.
+    /// It also does so after it has waited for another reader's request that has not brought the gap.
     pub async fn first_gap(&mut self, may_widen: bool) -> Option<FirstGap> {
         if self.read.resolved.stripe.is_some() {
             return None;
         }
-        FirstGap::find(&self.read, self.read.first_slice(self.rest.clone()), may_widen).await
+        let request = if may_widen { GapRequest::WidenedProbe } else { GapRequest::Probe };
+        FirstGap::find(&self.read, self.read.first_slice(self.rest.clone()), request).await
     }
 
     /// Fills the [first gap](Self::first_gap) from a run that begins with it.

@@ -36,7 +36,7 @@ use crate::sources::{Hedge, RETRY_TIMEOUT};
 use crate::{FetchedFrom, OriginError, Stripe};
 use ahead::{Ahead, Purpose};
 pub use gaps::FirstGap;
-pub(super) use gaps::Gaps;
+pub(super) use gaps::{GapRequest, Gaps};
 pub(super) use slow_reader::hold_borrowed;
 use split::Probe;
 

@@ -19,7 +19,7 @@ pub enum Outcome {
     Hit,
     /// Served from the cache after the origin confirmed the version and the client's permission.
     Revalidated,
-    /// Revalidated, but some bytes come from a peer or the origin.
+    /// Served partly from the cache. The other bytes come from a peer or the origin.
     Partial,
     /// Served from the cache because the origin is unavailable.
     Stale(Reason),

@@ -151,7 +151,7 @@ fn has_urgent_slices(read: &Read) -> bool {
 /// Begins a transfer for the first gap of a reader's `range`. Returns the byte from which later gaps are to be searched.
 async fn open_first_gap(read: &Arc<Read>, range: Range<u64>) -> Result<u64, ReadError> {
     let began = Instant::now();
-    let Some(gap) = FirstGap::find(read, range.clone(), false).await else {
+    let Some(gap) = FirstGap::find(read, range.clone(), GapRequest::Authorized).await else {
         return Ok(horizon(read, &range));
     };
     let mut retries = read.retries(EARLY_RETRY_TIMEOUT.saturating_sub(began.elapsed()));
@@ -167,12 +167,26 @@ fn horizon(read: &Read, range: &Range<u64>) -> u64 {
     }
 }
 
+/// The kind of request that fetches a [`FirstGap`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::read) enum GapRequest {
+    /// The reader has its permission. If another reader's request brings nothing, the next reader in the queue sends one.
+    Authorized,
+    /// The request is also the reader's revalidation. If another reader's request brings nothing, there is no gap to request:
+    /// in a queue, each reader would wait for the revalidations of all earlier ones.
+    Probe,
+    /// Like [`Self::Probe`], and it fetches ahead if the object is read densely.
+    WidenedProbe,
+}
+
 /// The first missing bytes of a reader's range, with the memory for their transfer. Other readers of this gap wait while it exists.
 pub struct FirstGap {
     range: Range<u64>,
     /// The reader's range, up to the end of its first slice.
     wanted: Range<u64>,
     memory: Reservation,
+    /// Makes the readers of all bytes of a widened range wait too.
+    widened: Option<Arc<Range<u64>>>,
     _alone: OwnedMutexGuard<()>,
 }
 
@@ -184,36 +198,47 @@ impl FirstGap {
 
     /// Whether they extend beyond the reader's range.
     pub fn is_widened(&self) -> bool {
-        self.range.end > self.wanted.end
+        self.widened.is_some()
     }
 
-    /// Returns `None` if no byte is missing, or if there is no memory. Without memory, the reader relays the rest when it arrives.
-    pub(in crate::read) async fn find(read: &Read, wanted: Range<u64>, may_widen: bool) -> Option<Self> {
+    /// Returns `None` if no byte is missing, if a probe has waited in vain, or if there is no memory.
+    /// Without memory, the reader relays the rest when it arrives.
+    pub(in crate::read) async fn find(read: &Read, wanted: Range<u64>, request: GapRequest) -> Option<Self> {
         let horizon = horizon(read, &wanted);
         let mut start = first_missing(read, wanted.start..horizon).await;
         let alone = loop {
             if start >= horizon {
                 return None;
             }
-            let alone = read.download.lock_request(start).await;
+            let alone = if request == GapRequest::Authorized {
+                Some(read.download.lock_request(start).await)
+            } else {
+                read.download.lock_request_or_wait(start).await
+            };
             // Another reader may have requested the gap meanwhile.
             match first_missing(read, start..horizon).await {
-                missing if missing == start => break alone,
+                missing if missing == start => break alone?,
                 missing => start = missing,
             }
         };
-        let range = if may_widen && let Some(end) = widened_end(read, start).await {
-            start..end
+        let widened = if request == GapRequest::WidenedProbe
+            && let Some(end) = widened_end(read, start).await
+        {
+            read.download.add_widened(start..end, wanted.end)
         } else {
-            first_request(read, start..wanted.end).await
+            None
+        };
+        let range = match &widened {
+            Some(range) => Range::clone(range),
+            None => first_request(read, start..wanted.end).await,
         };
         let memory = reserve_transfer(read.content.budget(), &(start..range.end.max(wanted.end)))?;
-        Some(Self { range, wanted, memory, _alone: alone })
+        Some(Self { range, wanted, memory, widened, _alone: alone })
     }
 
     /// Begins the gap's transfer. Returns the byte from which later gaps are to be searched.
     fn fill(self, read: &Arc<Read>, run: Run) -> u64 {
-        let Self { mut range, wanted, memory, _alone } = self;
+        let Self { mut range, wanted, memory, widened: _pending, _alone } = self;
         if !run.can_seek {
             // Without range requests, each later gap would download all earlier bytes again. So this response fills all gaps.
             range.end = range.end.max(wanted.end);

@@ -13,7 +13,7 @@ use fabric_web::outcome::is_unconfirmed;
 use fabric_web::{Outcome, Reason};
 use fastrand::Rng;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::client::Download;
 use super::file::File;
@@ -195,6 +195,71 @@ fn a_widened_range_does_not_wait_for_the_extra_bytes_and_the_next_ones_join_it()
         sleep(5 * SECOND).await;
         assert_eq!((fleet.server.requests(), fleet.server.sent_bytes()), (1, STEP + 8 * CHUNK_LEN));
     });
+}
+
+#[test]
+fn concurrent_ranges_do_not_fetch_the_same_bytes_ahead() {
+    const START: u64 = 8 * CHUNK_LEN;
+    let ascending = consecutive(START..START + 16 * STEP);
+    let descending = ascending.iter().rev().cloned().collect();
+    for (ranges, max_requests, max_steps) in [(ascending, 1, 1), (descending, 16, 32)] {
+        with_keys(LIFETIMES, async |fleet, _| {
+            fleet.server.put(PATH, File::with_lifetime(LENGTH));
+            begin(fleet, 0, &(0..START), None).await.finish().await;
+            fleet.server.set_script(|_| Behavior::Delay(SECOND));
+            join_all(ranges.iter().zip(0..).map(async |(range, index)| {
+                sleep(index * SECOND / 100).await;
+                begin(fleet, 0, range, None).await.finish().await;
+            }))
+            .await;
+            sleep(5 * SECOND).await;
+            let requests = fleet.server.requests();
+            let bytes = fleet.server.sent_bytes();
+            assert!(
+                requests <= max_requests && bytes <= 8 * CHUNK_LEN + max_steps * STEP,
+                "{requests}, {bytes} bytes"
+            );
+        });
+    }
+}
+
+#[test]
+fn readers_of_a_gap_do_not_learn_of_a_change_one_after_the_other() {
+    with_keys("", async |fleet, _| {
+        fleet.server.put(PATH, File::public(LENGTH));
+        cost(fleet, 0, &consecutive(0..STEP)).await;
+        fleet.server.change(PATH);
+        fleet.server.set_script(|_| Behavior::Delay(SECOND));
+        let began = Instant::now();
+        join_all((0..16).map(async |_| begin(fleet, 0, &(0..2 * STEP), None).await.finish().await)).await;
+        assert!(began.elapsed() < 6 * SECOND, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn readers_of_a_gap_wait_for_only_one_request_that_hangs() {
+    with_keys("", async |fleet, _| {
+        fleet.server.put(PATH, File::public(LENGTH));
+        cost(fleet, 0, &consecutive(0..STEP)).await;
+        fleet.server.set_script(|_| Behavior::Hang);
+        let range = 0..2 * STEP;
+        _ = timeout(10 * SECOND, join_all((0..8).map(|_| begin(fleet, 0, &range, None)))).await;
+        assert!(fleet.server.requests() >= 8, "{}", fleet.server.requests());
+    });
+}
+
+#[test]
+fn a_download_is_not_cut_if_a_peer_has_only_the_start_of_its_gap_and_the_file_has_changed() {
+    for (node, peer) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        with_keys(LIFETIMES, async |fleet, _| {
+            fleet.server.put(PATH, File::with_lifetime(CHUNK_LEN));
+            begin(fleet, node, &(0..2 * STEP), None).await.finish().await;
+            begin(fleet, peer, &(0..5 * STEP), None).await.finish().await;
+            sleep(5 * SECOND).await;
+            fleet.server.change(PATH);
+            fleet.get(node, PATH).await.finish_any_version().await;
+        });
+    }
 }
 
 #[test]
