@@ -30,6 +30,10 @@ const MIN_PROBE_TIME: Duration = Duration::from_millis(1500);
 const MAX_THROUGHPUT: u64 = 150 << 20;
 /// How long the result of a probe or of a split holds for the other downloads of the origin.
 const VERDICT_TTL: Duration = Duration::from_secs(300);
+/// How long a full link holds until a later probe confirms it. A pause of the node or one slow object can look the same.
+const UNCONFIRMED_TTL: Duration = Duration::from_secs(60);
+/// Maximum time for which a probe excludes others. It has a result before then, unless its download has paused.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a 429 or a 503, the limit grows by one connection in this time.
 const RECOVERY: Duration = Duration::from_secs(10);
 
@@ -43,9 +47,10 @@ struct State {
     used: u64,
     /// The time of the last 429 or 503, and the limit after it.
     backoff: Option<(Instant, u64)>,
-    /// The last result of a probe or of a split, with its time.
+    /// The last result of a probe or of a split, with the time at which it expires.
     verdict: Option<(Instant, Verdict)>,
-    has_probe: bool,
+    /// The time at which the newest probe began, while it lasts.
+    probe_began: Option<Instant>,
 }
 
 /// The bottleneck between the node and an origin.
@@ -59,13 +64,16 @@ enum Verdict {
 /// The right to one further connection, until it is dropped.
 pub struct Slot(ConnectionLimit);
 
-/// The right to probe an origin, until it is dropped. Two probes at once would spoil each other's measurement.
-pub struct ProbePermit(ConnectionLimit);
+/// The right to probe an origin, until it is dropped or times out. Two probes at once would spoil each other's measurement.
+pub struct ProbePermit {
+    limit: ConnectionLimit,
+    began: Instant,
+}
 
 impl State {
     fn verdict(&self, now: Instant) -> Option<Verdict> {
-        let (at, verdict) = self.verdict?;
-        (now < at + VERDICT_TTL).then_some(verdict)
+        let (expiry, verdict) = self.verdict?;
+        (now < expiry).then_some(verdict)
     }
 
     fn limit(&self, now: Instant) -> u64 {
@@ -104,7 +112,7 @@ impl ConnectionLimit {
     /// probably not the cause, and the limit stays.
     pub fn back_off(&self, now: Instant) {
         let mut state = self.state();
-        if state.used > u64::from(state.has_probe) {
+        if state.used > u64::from(state.probe_began.is_some()) {
             state.backoff = Some((now, state.limit(now).min(state.used / 2)));
         }
     }
@@ -121,7 +129,7 @@ impl ConnectionLimit {
 
     /// Notes that a probe has made a download faster, whose connection had this `throughput` in bytes per second.
     pub fn note_useful(&self, now: Instant, throughput: u64) {
-        self.state().verdict = Some((now, Verdict::Connection(throughput)));
+        self.state().verdict = Some((now + VERDICT_TTL, Verdict::Connection(throughput)));
     }
 
     /// Returns the bytes per second of one connection, if a recent probe has shown that further ones help.
@@ -134,11 +142,24 @@ impl ConnectionLimit {
 
     /// Notes that a probe or a split has not made a download faster.
     pub fn suspend(&self, now: Instant) {
-        self.state().verdict = Some((now, Verdict::Link));
+        let mut state = self.state();
+        let ttl = match state.verdict {
+            // Concurrent downloads may have seen the same pause, so they confirm nothing.
+            Some((expiry, Verdict::Link)) if now < expiry => return,
+            Some((_, Verdict::Link)) => VERDICT_TTL,
+            Some((_, Verdict::Connection(_))) | None => UNCONFIRMED_TTL,
+        };
+        state.verdict = Some((now + ttl, Verdict::Link));
     }
 
-    /// Whether a recent split was useless. Parts that are under way should then leave the link to their readers' next bytes.
-    pub fn is_suspended(&self, now: Instant) -> bool {
+    /// Whether the last probe or split was useless, however long ago. Parts that are under way should then leave the link to their
+    /// readers' next bytes, and to the next probe.
+    pub fn was_link_full(&self) -> bool {
+        matches!(self.state().verdict, Some((_, Verdict::Link)))
+    }
+
+    /// Whether a recent probe or split was useless.
+    fn is_suspended(&self, now: Instant) -> bool {
         self.state().verdict(now) == Some(Verdict::Link)
     }
 
@@ -172,12 +193,19 @@ impl ConnectionLimit {
     ) -> Option<(Range<u64>, Slot, ProbePermit)> {
         let window = self.window(now, rest, throughput, room, MIN_PROBE_TIME)?;
         let slot = self.try_acquire(now)?;
-        if std::mem::replace(&mut self.state().has_probe, true) {
-            return None;
-        }
+        let permit = self.probe_permit(now)?;
         let len = (window / MAX_PARTS).max(throughput).clamp(MIN_PART, window / 2);
         let start = (rest.start + window - len) / CHUNK_LEN * CHUNK_LEN;
-        Some((start..rest.end, slot, ProbePermit(self.clone())))
+        Some((start..rest.end, slot, permit))
+    }
+
+    fn probe_permit(&self, now: Instant) -> Option<ProbePermit> {
+        let mut state = self.state();
+        if state.probe_began.is_some_and(|began| now < began + PROBE_TIMEOUT) {
+            return None;
+        }
+        state.probe_began = Some(now);
+        Some(ProbePermit { limit: self.clone(), began: now })
     }
 
     /// Returns at most `max_parts` parts of `rest` that further connections should fetch. The present connection keeps the bytes
@@ -215,7 +243,7 @@ impl Drop for Slot {
 
 impl Drop for ProbePermit {
     fn drop(&mut self) {
-        self.0.state().has_probe = false;
+        self.limit.state().probe_began.take_if(|began| *began == self.began);
     }
 }
 
@@ -250,8 +278,33 @@ mod tests {
         refused.iter().for_each(|_| limit.back_off(now));
         drop(refused);
         assert_eq!([0, 1, 100].map(|periods| parts(RECOVERY * periods).len()), [3, 4, 7]);
+    }
+
+    #[test]
+    fn a_full_link_forbids_splits_for_long_only_if_a_later_probe_confirms_it() {
+        let limit = ConnectionLimit::new(32);
+        let mut now = Instant::now();
+        let may_probe = |at| limit.probe(at, &(0..64 * MIB), MIB, u64::MAX).is_some();
+        for ttl in [UNCONFIRMED_TTL, VERDICT_TTL, VERDICT_TTL] {
+            // Concurrent downloads have seen the same pause.
+            limit.suspend(now);
+            limit.suspend(now);
+            assert_eq!([now + ttl - SECOND, now + ttl].map(may_probe), [false, true]);
+            now += ttl;
+        }
+        limit.note_useful(now, MIB);
         limit.suspend(now);
-        assert_eq!([VERDICT_TTL - SECOND, VERDICT_TTL].map(|after| parts(after).len()), [0, 7]);
+        assert!(may_probe(now + UNCONFIRMED_TTL), "one slow object after a success");
+    }
+
+    #[test]
+    fn the_probe_of_a_paused_download_makes_way_for_another() {
+        let (limit, now) = (ConnectionLimit::new(32), Instant::now());
+        let probe = |after| limit.probe(now + after, &(0..64 * MIB), MIB, u64::MAX);
+        let paused = probe(Duration::ZERO).unwrap();
+        let _second = probe(PROBE_TIMEOUT).unwrap();
+        drop(paused);
+        assert!(probe(PROBE_TIMEOUT + SECOND).is_none());
     }
 
     #[test]

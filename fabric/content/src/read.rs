@@ -302,10 +302,12 @@ impl Read {
         gap: Range<u64>,
         retries: &mut Retries<'_, ReadError>,
     ) -> Result<Run, ReadError> {
-        match self.resolved.stripe {
-            None => self.open_for(Need::Part(gap.clone()), gap, retries).await,
-            stripe => self.open(gap, stripe, retries).await,
+        let resolved = &self.resolved;
+        if resolved.stripe.is_some() {
+            return self.open(gap, resolved.stripe, retries).await;
         }
+        let need = Need::for_gap(gap.clone(), &resolved.range, resolved.intent == Intent::Seek);
+        self.open_for(need, gap, retries).await
     }
 
     async fn open_for(

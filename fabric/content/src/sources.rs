@@ -28,6 +28,7 @@ use tokio::time::Instant;
 use crate::claim::Source;
 use crate::pool::Placement;
 use crate::route::Routes;
+use crate::span::is_part;
 use crate::{Fault, Route, Stripe};
 pub(crate) use attempt::Loss;
 pub use attempt::{Attempt, PeerRole};
@@ -95,6 +96,15 @@ pub enum Need {
     Part(Range<u64>),
     /// One stripe of a range. The origin sends both.
     Stripe(Range<u64>, Stripe),
+}
+
+impl Need {
+    /// Returns the need for a `gap` in the range that a reader `wants`.
+    ///
+    /// A seek that is no part does not begin in stripes, even if its gap is as short as a part. They would read far ahead of it.
+    pub fn for_gap(gap: Range<u64>, wants: &Range<u64>, may_be_seek: bool) -> Self {
+        if may_be_seek && !is_part(wants) { Self::Range(gap) } else { Self::Part(gap) }
+    }
 }
 
 /// The failure of an [`Attempt`].

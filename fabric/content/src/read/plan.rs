@@ -222,10 +222,16 @@ impl Plan {
     }
 
     /// Ends a transfer if another one is about to bring the byte at `position`, and also covers its further bytes. Returns `true` then.
+    ///
+    /// The other one must [suit](Coming::suits) the transfer's readers, or they would have none to wait for.
     pub(super) fn hand_over(&mut self, transfer: u64, position: u64) -> bool {
-        let Some(end) = self.transfers.get(&transfer).map(|coming| coming.range.end) else { return false };
+        let Some(own) = self.transfers.get(&transfer) else { return false };
+        let end = own.range.end;
         let is_covered = self.transfers.iter().any(|(number, other)| {
-            *number != transfer && other.is_about_to_bring(position) && other.range.end >= end
+            *number != transfer
+                && other.suits(own.brought)
+                && other.is_about_to_bring(position)
+                && other.range.end >= end
         });
         if is_covered && let Some(coming) = self.transfer(transfer) {
             coming.range.start = end;
@@ -404,5 +410,22 @@ impl Plan {
             held -= excess;
             excess == 0
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stripe_is_handed_over_only_to_a_transfer_that_its_reader_may_use() {
+        for (skipped, is_usable) in [(REACH, true), (2 * REACH, false)] {
+            let mut plan = Plan::default();
+            let older = plan.add_transfer(0..4 * REACH, None, REACH);
+            plan.transfer(older).unwrap().range.start = skipped;
+            let stripe = plan.add_transfer(skipped..3 * REACH, Some(Stripe::at(skipped)), REACH);
+            assert_eq!(plan.hand_over(stripe, skipped), is_usable);
+            assert!(plan.brings(skipped, skipped).is_some());
+        }
     }
 }

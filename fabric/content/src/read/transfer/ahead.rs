@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use node_budget::{Priority, Reservation};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::{Transfer, drive, follow};
 use crate::parallel::Slot;
@@ -31,6 +31,8 @@ pub(super) enum Purpose {
     LaterGap { _slot: Option<Slot> },
     /// The transfer fetches one part of a download that is split over several connections.
     Part { _slot: Slot },
+    /// The transfer fetches the last part of a download, to test whether a split helps.
+    Probe { _slot: Slot },
 }
 
 /// Reserves the memory for a transfer that only makes its download faster.
@@ -66,7 +68,7 @@ impl Transfer {
         let Some(ahead) = &self.ahead else { return };
         let near = position.saturating_sub(MAX_AHEAD).max(self.range.start);
         if matches!(ahead.purpose, Purpose::Part { .. })
-            && self.read.parallel().is_some_and(|(limit, _)| limit.is_suspended(Instant::now()))
+            && self.read.parallel().is_some_and(|(limit, _)| limit.was_link_full())
         {
             _ = timeout(TRICKLE, self.progress.reader_reaches(near)).await;
         }

@@ -111,8 +111,8 @@ impl Transfer {
         Ok(())
     }
 
-    /// Whether the reader of plain bytes may be seeking, and leave soon after `position`. Stripes would read further ahead of it.
-    fn may_be_left(&self, position: u64) -> bool {
+    /// Whether the reader of plain bytes may be seeking, and leave soon after `position`. Stripes and parts would be fetched in vain.
+    pub(super) fn may_be_left(&self, position: u64) -> bool {
         let resolved = &self.read.resolved;
         resolved.intent == Intent::Seek
             && !self.read.is_framed()

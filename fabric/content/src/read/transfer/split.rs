@@ -83,8 +83,10 @@ impl Transfer {
         let now = Instant::now();
         let has_waiting_reader =
             self.ahead.is_none() && self.progress.fastest() >= Some(position.saturating_sub(MAX_AHEAD));
-        let may_split =
-            has_waiting_reader && self.range.end - self.range.start >= MIN_DOWNLOAD && origin.are_useful();
+        let may_split = has_waiting_reader
+            && self.range.end - self.range.start >= MIN_DOWNLOAD
+            && !self.may_be_left(position)
+            && origin.are_useful();
         match (finding, limit.connection_throughput(now)) {
             // A connection that begins much faster than those that were measured has no such limit.
             (Finding::Begins(first), Some(known)) if may_split && first / 2 <= known => {
@@ -121,7 +123,7 @@ impl Transfer {
             limit.probe(Instant::now(), &(position..self.range.end), throughput, room)?;
         let memory = reserve(&read, &range)?;
         let start = range.start;
-        let ahead = Ahead { max_bytes: room.max(start - position), purpose: Purpose::Part { _slot: slot } };
+        let ahead = Ahead { max_bytes: room.max(start - position), purpose: Purpose::Probe { _slot: slot } };
         let received = Arc::<AtomicU64>::default();
         let counter = Arc::clone(&received);
         let task = JoinSet::from_iter([async move {

@@ -55,7 +55,7 @@ impl BodyReader {
             stripe: slices::stripe(request, selection),
             intent: match selection.is_range {
                 false => Intent::Whole,
-                // Never treat a request for a stripe as a seek. A peer requests stripes only while it downloads the whole object.
+                // Never treat a request for a stripe as a seek. A peer requests stripes only of bytes that its reader probably wants in full.
                 true if selection.may_be_seek() && request.caller.stripe().is_none() => Intent::Seek,
                 true => Intent::Range,
             },

@@ -163,7 +163,9 @@ impl RangeFetcher {
             }
             Ok(fetched)
         };
-        self.sources(start).open(Need::Part(gap), &mut Retries::only_failover(), None, send).await
+        let may_be_seek = self.selection.may_be_seek() && self.request.caller.stripe().is_none();
+        let need = Need::for_gap(gap, &self.selection.range, may_be_seek);
+        self.sources(start).open(need, &mut Retries::only_failover(), None, send).await
     }
 
     /// Requests more bytes of the selected version. The request names that version, so that a peer can serve it without revalidating.

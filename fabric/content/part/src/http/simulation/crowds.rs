@@ -20,6 +20,7 @@ use super::{SECOND, simulate_nodes};
 /// The time of a chunk on an uplink of 66 Mbit/s. The pieces of a chunk take whole milliseconds, which is the clock's resolution.
 const CHUNK_TIME: Duration = Duration::from_millis(128);
 const PATH: &str = "/model";
+const ORIGIN_KEYS: &str = "honor_max_age = true\ndigest_paths = ['*/blobs/{sha256}']";
 
 /// A program that downloads a file.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +42,7 @@ const TWO_THREADS: Client = Client::Parts(8 * CHUNK_LEN, 2);
 fn with_racks(count: usize, story: impl AsyncFn(&Fleet, Rng)) {
     for seed in seeds(sized(1, 3)) {
         let nodes = (0..count).map(|rack| (format!("rack{rack}"), CHUNK_TIME, Duration::ZERO)).collect();
-        simulate_nodes(seed, "honor_max_age = true", nodes, &story);
+        simulate_nodes(seed, ORIGIN_KEYS, nodes, &story);
     }
 }
 
@@ -230,22 +231,36 @@ fn racks_fetch_their_own_parts_after_one_that_all_have_read() {
     }
 }
 
+/// Requests all the rest of a file, and leaves after so many chunks.
+async fn seek_and_leave(fleet: &Fleet, node: usize, path: &str, chunks: u64) {
+    let download = fleet.request(node, Method::GET, path, Some("bytes=1000-".to_owned())).await;
+    let mut body = download.response.into_body().into_data_stream();
+    let mut read = 0;
+    while read < chunks * CHUNK_LEN {
+        read += body.next().await.unwrap().unwrap().len() as u64;
+    }
+    // A player has filled its buffer, and then seeks elsewhere.
+    sleep(2 * SECOND).await;
+}
+
 #[test]
 fn racks_that_leave_the_same_seek_early_get_no_stripes() {
     with_racks(4, async |fleet, _| {
         fleet.server.put(PATH, File::with_lifetime(64 * CHUNK_LEN));
-        let seek = async |node| {
-            let download = fleet.request(node, Method::GET, PATH, Some("bytes=1000-".to_owned())).await;
-            let mut body = download.response.into_body().into_data_stream();
-            let mut read = 0;
-            while read < 3 * CHUNK_LEN {
-                read += body.next().await.unwrap().unwrap().len() as u64;
-            }
-            // A player has filled its buffer, and then seeks elsewhere.
-            sleep(2 * SECOND).await;
-        };
-        join_all((0..4).map(seek)).await;
+        join_all((0..4).map(|node| seek_and_leave(fleet, node, PATH, 3))).await;
         let received: u64 = sent_chunks(fleet).iter().sum();
+        assert!(received <= 3 * 6, "{received} chunks");
+    });
+}
+
+#[test]
+fn a_short_gap_of_a_long_seek_gets_no_stripes() {
+    with_racks(4, async |fleet, _| {
+        fleet.server.put(PATH, File::with_lifetime(128 * CHUNK_LEN));
+        join_all((0..4).map(|node| TWO_THREADS.read(fleet, node, 32 * CHUNK_LEN..48 * CHUNK_LEN))).await;
+        let before: u64 = sent_chunks(fleet).iter().sum();
+        join_all((0..4).map(|node| seek_and_leave(fleet, node, PATH, 3))).await;
+        let received = sent_chunks(fleet).iter().sum::<u64>() - before;
         assert!(received <= 3 * 6, "{received} chunks");
     });
 }
@@ -274,6 +289,22 @@ fn medium_files_are_split_at_once_after_a_split_has_helped() {
             assert!(time < max_transfers, "{path}: {time:.2} transfers");
         }
         assert!(fleet.server.sent_bytes() < 68 * CHUNK_LEN, "{} bytes", fleet.server.sent_bytes());
+    });
+}
+
+#[test]
+fn an_open_range_of_a_blob_is_split_only_once_its_client_has_stayed() {
+    with_racks(1, async |fleet, _| {
+        limit_origin_connections(fleet);
+        fleet.server.put(PATH, File::public(24 * CHUNK_LEN));
+        fleet.fetch(0, PATH).await;
+        for (chunks, is_split) in [(5, false), (16, true)] {
+            let blob = format!("/blobs/{chunks:064}");
+            fleet.server.put(&blob, File::public(64 * CHUNK_LEN));
+            let before = fleet.server.requests();
+            seek_and_leave(fleet, 0, &blob, chunks).await;
+            assert_eq!(fleet.server.requests() - before > 1, is_split, "after {chunks} chunks");
+        }
     });
 }
 
