@@ -32,6 +32,7 @@ use upstreams::SharedUpstream;
 
 /// The result of asking one node.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all answers are reports")]
 pub enum Answer {
     /// The node has sent its report.
     Report(Report),
