@@ -72,7 +72,7 @@ fn the_default_cache_follows_the_machine_and_the_buffers_do_not() {
     let folder = fresh_directory();
     for (limit, more, caches_mib, buffers_mib) in [
         ("none", "", default_mib, 384),
-        ("4GiB", "", (ram_mib / 2).min(2048), 384),
+        ("8GiB", "", (ram_mib / 2).min(4096), 384),
         // A limit may exceed the machine's memory.
         ("1TiB", "", (ram_mib / 2).min(number("/proc/sys/vm/max_map_count") / 2), 384),
         ("4GiB", "memory = '256MiB'", 256, 384),
@@ -110,7 +110,14 @@ fn the_cache_gets_the_memory_that_other_shares_leave() {
         ["caches", "buffers"].map(|share| shares[share].as_u64().unwrap() / MIB)
     };
     let [alone, buffers] = shares("");
-    assert!((768..=1024).contains(&alone), "{alone} MiB");
+    let report = said(limited("2GiB").args(["check", "--text-only"]).arg(configure(&folder, "")), 0);
+    // An eighth of the limit stays free for connections, and an eighth of that for their allocator.
+    let expected = 2048 - 256 - 32;
+    assert!(
+        [expected - 1, expected].iter().any(|mib| report.contains(&format!("most {mib} MiB"))),
+        "{report}"
+    );
+    assert!(alone > 3 * 205, "{alone} MiB");
     assert_eq!(buffers, shares("memory = '205MiB'")[1], "the buffers are those of a tenth");
     let [both, _] = shares("[embedded]\nlisten = '127.0.0.1:0'\nmemory = '256MiB'");
     assert!(both <= alone, "the other cache comes first");
