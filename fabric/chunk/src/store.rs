@@ -61,6 +61,10 @@ pub trait Store: Send + Sync {
     ) -> BoxFuture<'a, Option<Vec<Stored>>> {
         self.list(prefix, limit)
     }
+    /// Like [`Self::get`], but finds only a chunk that [`Self::list_and_preload`] has just read. Never waits.
+    fn take_preloaded(&self, _name: NameRef<'_>) -> Option<Chunk> {
+        None
+    }
     /// Like [`Self::list`], for the names on disk that come after `after`.
     fn list_after<'a>(
         &'a self,

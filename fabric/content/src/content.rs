@@ -17,7 +17,7 @@ use crate::counters::{Counters, Counts, FetchedBytes, add};
 use crate::outside::{Fabric, Origin, Store, Tickets};
 use crate::read::{Downloads, Objects};
 use crate::route::Routes;
-use crate::{Object, publish};
+use crate::{FetchedFrom, Object, publish};
 
 /// The number of [queues](Lane) in which readers wait for memory. A hash of the origin picks one, so a hanging origin delays few others.
 const LANES: usize = 8;
@@ -123,13 +123,17 @@ impl Content {
         &self.0.lanes[hash as usize % (LANES / 2) * 2 + usize::from(keep == Keep::Memory)]
     }
 
-    /// Returns a range that needs no reader: it lies in one chunk or extent in memory, and the budget has room for it.
-    pub fn lend(&self, object: &Object, range: &Range<u64>) -> Option<Bytes> {
-        let fragment = self.objects().in_memory_around(object, range)?;
+    /// Returns a range that needs no reader, with its source: it lies in one chunk or extent in memory, or in a small object that the disk
+    /// has just read. Returns `None` if the budget has no room for it.
+    pub fn lend(&self, object: &Object, range: &Range<u64>) -> Option<(FetchedFrom, Bytes)> {
+        let objects = self.objects();
+        let fragment = objects.in_memory_around(object, range).or_else(|| objects.take_preloaded(object))?;
         let lent = self.budget().lend(&fragment.data, fragment.slice(range));
-        (lent.len() as u64 == range.end - range.start)
-            .then_some(lent)
-            .inspect(|_| self.counts().hit(&fragment))
+        if lent.len() as u64 != range.end - range.start {
+            return None;
+        }
+        self.counts().hit(&fragment);
+        Some((fragment.from, lent))
     }
 
     /// Returns the origin of an object that this node is reading by name.

@@ -67,6 +67,10 @@ impl fabric_chunk::Store for Store {
         Box::pin(self.list_and_preload(prefix, limit))
     }
 
+    fn take_preloaded(&self, name: NameRef<'_>) -> Option<Chunk> {
+        Self::take_preloaded(self, name)
+    }
+
     fn list_after<'a>(
         &'a self,
         prefix: NameRef<'a>,

@@ -155,24 +155,25 @@ impl Store {
         if let Some(chunk) = self.in_memory(name) {
             return Some((chunk, Tier::Memory));
         }
+        if let Some(chunk) = self.take_preloaded(name) {
+            return Some((chunk, Tier::Disk));
+        }
         let removals = self.0.removals.load(Ordering::SeqCst);
-        let Inner { memory, preloaded, drives, counting, .. } = &*self.0;
-        let key = Key::of(name);
-        let found = match preloaded.take(key, name) {
-            Some(chunk) => Some(chunk),
-            None => drives.find(Job::Read, name, Disk::plan_chunk).await.flatten(),
-        };
-        let Some(chunk) = found else {
-            counting.misses.add(1);
+        let Some(chunk) = self.0.drives.find(Job::Read, name, Disk::plan_chunk).await.flatten() else {
+            self.0.counting.misses.add(1);
             return None;
         };
-        counting.disk_hits.add(1);
-        memory.put(key, name, chunk.clone(), self.0.note_read(key, Tier::Disk));
-        if self.0.removals.load(Ordering::SeqCst) != removals {
-            // It may have been this chunk.
-            memory.remove(key);
-        }
+        self.0.admit(Key::of(name), name, &chunk, removals);
         Some((chunk, Tier::Disk))
+    }
+
+    /// Like [`get`](Self::get), but finds only a chunk that a [listing](Self::list_and_preload) has just read. Never waits.
+    pub fn take_preloaded(&self, name: NameRef<'_>) -> Option<Chunk> {
+        let removals = self.0.removals.load(Ordering::SeqCst);
+        let key = Key::of(name);
+        let chunk = self.0.preloaded.take(key, name)?;
+        self.0.admit(key, name, &chunk, removals);
+        Some(chunk)
     }
 
     /// Reads and checks a range of a chunk on disk, without the rest. `None`: only [`get`](Self::get) may find these bytes.
@@ -515,6 +516,16 @@ impl Inner {
 
     fn note_read(&self, key: Key, tier: Tier) -> Use {
         self.note_prefetch(key).unwrap_or_else(|| self.history.read(key, tier))
+    }
+
+    /// Counts a hit from disk, and keeps its chunk in memory. `removals` is the number of removals before the chunk was looked up.
+    fn admit(&self, key: Key, name: NameRef<'_>, chunk: &Chunk, removals: u64) {
+        self.counting.disk_hits.add(1);
+        self.memory.put(key, name, chunk.clone(), self.note_read(key, Tier::Disk));
+        if self.removals.load(Ordering::SeqCst) != removals {
+            // It may have been this chunk.
+            self.memory.remove(key);
+        }
     }
 
     /// Lets the disk write a chunk. Returns `false` if it cannot do so now.

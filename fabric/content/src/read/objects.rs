@@ -255,6 +255,15 @@ impl Objects {
         })
     }
 
+    /// Returns an object of one chunk, if the disk has just read it with its listing.
+    pub(crate) fn take_preloaded(&self, object: &Object) -> Option<Fragment> {
+        if object.chunks() != 1 {
+            return None;
+        }
+        let entry = self.store.take_preloaded(object.chunk(0).ok()?.as_name())?;
+        Fragment::of(entry, FetchedFrom::Disk, &(0..object.length))
+    }
+
     /// Removes the fragment with exactly this range.
     pub(super) fn remove(&self, object: &Object, range: Range<u64>) {
         if let Ok(name) = Extent::new(object, range).name(object) {

@@ -57,6 +57,18 @@ async fn a_small_file_is_one_job_and_close_chunks_share_a_read() {
 }
 
 #[tokio::test]
+async fn a_preloaded_chunk_is_taken_once_and_then_is_in_memory() {
+    let folder = TempDir::new().unwrap();
+    let (store, _) = stored(&folder, &[(BODY, 18_000), (RECORD, 500)]).await;
+    let take = || store.take_preloaded(parsed(BODY).as_name());
+    assert!(take().is_none());
+    preload(&store).await;
+    assert!([take(), take()] == [Some(small_chunk(18_000, 18_000)), None]);
+    assert!(store.is_in_memory(parsed(BODY).as_name()));
+    assert_eq!(store.status().counters.disk_hits, 1);
+}
+
+#[tokio::test]
 async fn a_listing_of_many_chunks_reads_none() {
     let folder = TempDir::new().unwrap();
     let chunks = [RECORD, BODY, "/web/a/v=2/seg=0", "/web/a/v=3/seg=0"].map(|name| (name, 100));

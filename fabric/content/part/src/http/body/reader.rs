@@ -79,8 +79,8 @@ impl BodyReader {
         let Selection { record, range, .. } = selection;
         let verified = &ranges.verified;
         let needs_no_check = verified.as_ref().or(record.body.digest().is_none().then_some(&record.object));
-        if let Some(bytes) = needs_no_check.and_then(|object| cache.content.lend(object, range)) {
-            return Ok((FetchedFrom::Memory, delivery::deliver(request, FetchedFrom::Memory, bytes).into()));
+        if let Some((from, bytes)) = needs_no_check.and_then(|object| cache.content.lend(object, range)) {
+            return Ok((from, delivery::deliver(request, from, bytes).into()));
         }
         // Do not fetch gaps without a strong validator, because the new bytes could belong to another version.
         let may_fetch = !request.caller.is_only_if_cached() && record.body.validator != Validator::Weak;

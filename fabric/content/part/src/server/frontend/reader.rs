@@ -39,8 +39,8 @@ pub(super) async fn body(
     delivery: Delivery,
 ) -> Result<(FetchedFrom, Body), Failure> {
     let object = origin::object(name, file).map_err(Failure::gone)?;
-    if let Some(bytes) = files.content.lend(&object, &range) {
-        return Ok((FetchedFrom::Memory, delivery.deliver(FetchedFrom::Memory, bytes).into()));
+    if let Some((from, bytes)) = files.content.lend(&object, &range) {
+        return Ok((from, delivery.deliver(from, bytes).into()));
     }
     Ok(Box::pin(streamed(files, files.open(name, file)?, range, delivery)).await?)
 }
