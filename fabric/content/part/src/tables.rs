@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_names_take_no_more_memory_than_short_ones() {
+    fn a_table_of_long_names_takes_no_more_memory() {
         const CAPACITY: usize = 1 << 20;
         let table = name_table(CAPACITY as u64);
         for number in 0..2000 {
