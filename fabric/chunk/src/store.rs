@@ -61,7 +61,8 @@ pub trait Store: Send + Sync {
     ) -> BoxFuture<'a, Option<Vec<Stored>>> {
         self.list(prefix, limit)
     }
-    /// Like [`Self::get`], but finds only a chunk that [`Self::list_and_preload`] has just read. Never waits.
+    /// Moves a chunk that [`Self::list_and_preload`] has read from disk into the memory cache, and returns it. Does no I/O, and so
+    /// returns `None` for any other chunk.
     fn take_preloaded(&self, _name: NameRef<'_>) -> Option<Chunk> {
         None
     }

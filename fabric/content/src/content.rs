@@ -123,8 +123,8 @@ impl Content {
         &self.0.lanes[hash as usize % (LANES / 2) * 2 + usize::from(keep == Keep::Memory)]
     }
 
-    /// Returns a range that needs no reader, with its source: it lies in one chunk or extent in memory, or in a small object that the disk
-    /// has just read. Returns `None` if the budget has no room for it.
+    /// Returns the bytes of `range` and their source at once, which saves a [`Reader`](crate::read::Reader). That works if one cached piece in
+    /// memory has all of them, or if the object is small and was preloaded from disk. Returns `None` otherwise, and if the buffer budget is full.
     pub fn lend(&self, object: &Object, range: &Range<u64>) -> Option<(FetchedFrom, Bytes)> {
         let objects = self.objects();
         let fragment = objects.in_memory_around(object, range).or_else(|| objects.take_preloaded(object))?;

@@ -167,7 +167,8 @@ impl Store {
         Some((chunk, Tier::Disk))
     }
 
-    /// Like [`get`](Self::get), but finds only a chunk that a [listing](Self::list_and_preload) has just read. Never waits.
+    /// Moves a chunk that [`list_and_preload`](Self::list_and_preload) has read from disk into the memory cache, and returns it.
+    /// Does no I/O, and so returns `None` for any other chunk.
     pub fn take_preloaded(&self, name: NameRef<'_>) -> Option<Chunk> {
         let removals = self.0.removals.load(Ordering::SeqCst);
         let key = Key::of(name);
@@ -518,12 +519,13 @@ impl Inner {
         self.note_prefetch(key).unwrap_or_else(|| self.history.read(key, tier))
     }
 
-    /// Counts a hit from disk, and keeps its chunk in memory. `removals` is the number of removals before the chunk was looked up.
+    /// Puts a chunk that was read from disk into the memory cache, and counts the hit. `removals` is the value that
+    /// [`Self::removals`] had before that read, and reveals a concurrent removal.
     fn admit(&self, key: Key, name: NameRef<'_>, chunk: &Chunk, removals: u64) {
         self.counting.disk_hits.add(1);
         self.memory.put(key, name, chunk.clone(), self.note_read(key, Tier::Disk));
         if self.removals.load(Ordering::SeqCst) != removals {
-            // It may have been this chunk.
+            // A chunk was removed from the store during the read. If it was this one, the put above must not bring it back.
             self.memory.remove(key);
         }
     }

@@ -111,13 +111,13 @@ fn the_cache_gets_the_memory_that_other_shares_leave() {
     };
     let [alone, buffers] = shares("");
     let report = said(limited("2GiB").args(["check", "--text-only"]).arg(configure(&folder, "")), 0);
-    // An eighth of the limit stays free for connections, and an eighth of that for their allocator.
+    // The cache grows until only 256 MiB of the limit are left for connections, and 32 MiB for the allocator's overhead on them.
     let expected = 2048 - 256 - 32;
     assert!(
         [expected - 1, expected].iter().any(|mib| report.contains(&format!("most {mib} MiB"))),
         "{report}"
     );
-    assert!(alone > 3 * 205, "{alone} MiB");
+    assert!(alone > 3 * 205, "{alone} MiB are less than three tenths of the limit");
     assert_eq!(buffers, shares("memory = '205MiB'")[1], "the buffers are those of a tenth");
     let [both, _] = shares("[embedded]\nlisten = '127.0.0.1:0'\nmemory = '256MiB'");
     assert!(both <= alone, "the other cache comes first");

@@ -255,7 +255,7 @@ impl Objects {
         })
     }
 
-    /// Returns an object of one chunk, if the disk has just read it with its listing.
+    /// Returns all bytes of a small object that the store has [preloaded](Store::list_and_preload) from disk. Does no I/O.
     pub(crate) fn take_preloaded(&self, object: &Object) -> Option<Fragment> {
         if object.chunks() != 1 {
             return None;
