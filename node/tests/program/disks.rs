@@ -22,12 +22,17 @@ impl Place {
 
     /// The same with an ext4 filesystem of 4 GiB as `drive`. Only this thread and its children see it.
     fn with_drive() -> Self {
+        Self::with_ext4("-T largefile4", "drive")
+    }
+
+    /// Mounts an ext4 filesystem of 4 GiB at `folder`. `options` are for `mkfs.ext4`.
+    fn with_ext4(options: &str, folder: &str) -> Self {
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         let place = Self::new();
-        place.shell(
-            "mount --make-rprivate / && truncate -s 4G image && mkfs.ext4 -q -m 0 -O ^has_journal -T largefile4 image \
-             && mount -o loop,noinit_itable image drive",
-        );
+        place.shell(&format!(
+            "mount --make-rprivate / && truncate -s 4G image && mkfs.ext4 -q -m 0 -O ^has_journal {options} image \
+             && mount -o loop,noinit_itable image {folder}"
+        ));
         place
     }
 
@@ -50,7 +55,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        _ = Command::new("umount").arg("--lazy").arg(self.0.join("drive")).output();
+        _ = Command::new("umount").args(["--lazy", "drive", "files"]).current_dir(&self.0).output();
         _ = fs::remove_dir_all(&self.0);
     }
 }
@@ -139,6 +144,18 @@ fn root_a_dead_drive_is_reported_while_the_node_serves_from_memory() {
     assert_reported(&node);
     drop(node);
     assert_reported(&Node::start_file(&file));
+}
+
+#[test]
+fn root_a_folder_whose_times_are_whole_seconds_gives_no_old_bytes() {
+    // Inodes of 128 bytes have no space for nanoseconds.
+    let place = Place::with_ext4("-I 128", "files");
+    let node = Node::start_file(&place.configure("64MiB", "1GiB"));
+    let url = format!("http://{}/files/a", node.address("files http://"));
+    for text in ["one", "two", "six"] {
+        fs::write(place.0.join("files/a"), text).unwrap();
+        assert_eq!(agent().get(&url).call().unwrap().body_mut().read_to_string().unwrap(), text);
+    }
 }
 
 #[test]

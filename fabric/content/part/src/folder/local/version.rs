@@ -20,6 +20,8 @@ use crate::peer::wire::File;
 
 /// The clock that Linux takes the times of files from may stand still for so long.
 pub(super) const TICK: Duration = Duration::from_millis(10);
+/// The longest step between two times on a filesystem that stores only whole seconds. FAT stores only even ones.
+const COARSE_TICK: Duration = Duration::from_secs(2);
 /// Bytes at each end of a version that tell an append from a longer file in the same inode. A write between the ends goes unnoticed
 /// if the file also grows: to be certain, the whole file would have to be read for each chunk.
 const END_BYTES: usize = 4096;
@@ -48,7 +50,8 @@ impl Version {
         at_path: impl Fn() -> Option<Metadata>,
     ) -> Result<Bytes, OriginError> {
         // Until the clock of files has moved, another write would leave the times of the file as they are.
-        if let Some(left) = age(&self.metadata).and_then(|age| TICK.checked_sub(age)) {
+        let tick = if self.metadata.ctime_nsec() == 0 { COARSE_TICK + TICK } else { TICK };
+        if let Some(left) = age(&self.metadata).and_then(|age| tick.checked_sub(age)) {
             std::thread::sleep(left);
         }
         let len = chunk::len_of(self.length(), index);
