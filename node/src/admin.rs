@@ -17,7 +17,7 @@
 //!
 //! A node that stops answers every request with 503 until its process ends. systemd keeps the socket open, so nobody would be refused.
 //!
-//! A route needs the right to change the node (`admin/rights.rs`), unless it is in [`open_routes`] or among the monitoring routes.
+//! A route needs the right to change the node (`admin/rights.rs`), unless it is in `open_routes` or among the monitoring routes.
 //! Those redact their data for other clients. A `POST` also needs the header [`CHANGE_HEADER`], which no page of another site can send.
 //! All requests must call the node by an address or a name of its own; `admin/hosts.rs` says why.
 

@@ -10,7 +10,6 @@
 //! commands run in namespaces with only a loopback interface, where changes to `/etc`, `/run` and `/var/lib` vanish. Nothing is built:
 //! `make` runs the binary under test, and only checks the targets that do more than that. `ops/try-install` tries `cargo install`.
 
-use std::assert_matches;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -210,7 +209,7 @@ fn root_the_commands_of_the_readme_work() {
 fn root_the_demo_of_the_switch_prints_what_its_guide_shows() {
     let mut steps = steps(&fs::read_to_string(format!("{CLONE}/docs/packet-path.md")).unwrap());
     steps.retain(|step| matches!(step, Step::Run { command, .. } if command == "make demo-switch"));
-    assert_matches!(&steps[..], [Step::Run { expected, .. }] if !expected.is_empty(), "{steps:?}");
+    std::assert_matches!(&steps[..], [Step::Run { expected, .. }] if !expected.is_empty(), "{steps:?}");
     follow(&steps);
 }
 

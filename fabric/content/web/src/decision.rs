@@ -2,7 +2,7 @@
 //!
 //! 1. [`bypass`]: may the request use the cache at all?
 //! 2. [`select`]: which bytes of which record does it want?
-//! 3. [`is_usable`]: are enough of them cached? If so, and there is no [proof](crate::proof) for a hit, [`probe`] begins a revalidation.
+//! 3. [`is_usable`]: are enough of them cached? If so, and there is no [proof] for a hit, [`probe`] begins a revalidation.
 //!    If some are missing, the request for them [may be the probe](may_probe_gap), and [may fetch ahead](may_widen).
 //! 4. [`judge`]: what does the origin's response to the revalidation mean for this request?
 //! 5. [`admit`]: may a new response be cached?
