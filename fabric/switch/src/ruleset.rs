@@ -13,7 +13,7 @@ use fabric_dataplane::intercept::nftables;
 use fabric_netlink::{Netlink, attribute};
 use nix::libc::{self, NETLINK_NETFILTER};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::programs;
 
@@ -137,13 +137,16 @@ pub(crate) fn read(family: Option<&str>) -> Result<Arc<Ruleset>, String> {
     }
     let mut tables = active_tables().or_else(empty_without_nftables).map_err(|error| error.to_string())?;
     tables.retain(|(found, name)| name != nftables::TABLE && family.is_none_or(|family| family == *found));
-    if tables.is_empty() {
-        return Ok(Arc::default());
+    let mut ruleset = Ruleset::default();
+    // nft 1.0.6 can fail to print a table with flags as JSON, such as the node's own. So each table is listed by itself.
+    for table in &tables {
+        match list_table(table) {
+            Ok(listed) => ruleset.chains.extend(listed.chains),
+            // The table was deleted meanwhile.
+            Err(_) if active_tables().is_ok_and(|active| !active.contains(table)) => {}
+            Err(error) => return Err(error.to_string()),
+        }
     }
-    let mut ruleset = run_nft(family).map_err(|error| error.to_string())?;
-    ruleset.chains.retain(|chain, _| {
-        tables.iter().any(|(family, table)| *family == chain.family && *table == chain.table)
-    });
     Ok(Arc::new(ruleset))
 }
 
@@ -180,9 +183,11 @@ fn empty_without_nftables(error: io::Error) -> io::Result<Vec<(&'static str, Str
     }
 }
 
-fn run_nft(family: Option<&str>) -> io::Result<Ruleset> {
+fn list_table((family, name): &(&str, String)) -> io::Result<Ruleset> {
+    // The request is JSON, because the syntax of nft cannot escape a name.
+    let request = json!({ "nftables": [{ "list": { "table": { "family": family, "name": name } } }] });
     let mut command = programs::command("nft");
-    command.args(["--json", "--terse", "list", "ruleset"]).args(family);
+    command.args(["--json", "--terse", &request.to_string()]);
     let mut nft = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let ruleset = nft.stdout.take().map(Ruleset::parse);
     nft.wait()?;
@@ -224,7 +229,7 @@ impl From<Value> for Object {
 }
 
 impl Ruleset {
-    /// Parses the output of `nft --json list ruleset`.
+    /// Parses the JSON in which `nft` lists a table or the whole ruleset.
     pub(crate) fn parse(json: impl Read) -> serde_json::Result<Self> {
         let listing: Listing = serde_json::from_reader(BufReader::new(json))?;
         let mut chains = BTreeMap::new();
