@@ -17,8 +17,9 @@
 //!
 //! A node that stops answers every request with 503 until its process ends. systemd keeps the socket open, so nobody would be refused.
 //!
-//! A route needs the right to change the node (`admin/rights.rs`), unless it is in `open_routes` or among the monitoring routes.
-//! Those redact their data for other clients. A `POST` also needs the header [`CHANGE_HEADER`], which no page of another site can send.
+//! Most routes are only for clients with the right to change the node (`admin/rights.rs`). Any allowed client gets the page, the health
+//! checks and the metrics. It also gets the monitoring routes, such as `/api/status`, but with keys and paths redacted.
+//! A `POST` also needs the header [`CHANGE_HEADER`], which no page of another site can send.
 //! All requests must call the node by an address or a name of its own; `admin/hosts.rs` says why.
 
 mod hosts;

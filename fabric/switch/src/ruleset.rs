@@ -138,11 +138,12 @@ pub(crate) fn read(family: Option<&str>) -> Result<Arc<Ruleset>, String> {
     let mut tables = active_tables().or_else(empty_without_nftables).map_err(|error| error.to_string())?;
     tables.retain(|(found, name)| name != nftables::TABLE && family.is_none_or(|family| family == *found));
     let mut ruleset = Ruleset::default();
-    // nft 1.0.6 can fail to print a table with flags as JSON, such as the node's own. So each table is listed by itself.
+    // Run `nft` once for each table, to leave out the node's own. That table has the flag `owner`, and nft 1.0.6 sometimes prints no JSON
+    // for a listing that includes it.
     for table in &tables {
         match list_table(table) {
             Ok(listed) => ruleset.chains.extend(listed.chains),
-            // The table was deleted meanwhile.
+            // Ignore the failure if somebody has deleted this table since the kernel named it.
             Err(_) if active_tables().is_ok_and(|active| !active.contains(table)) => {}
             Err(error) => return Err(error.to_string()),
         }
@@ -184,7 +185,7 @@ fn empty_without_nftables(error: io::Error) -> io::Result<Vec<(&'static str, Str
 }
 
 fn list_table((family, name): &(&str, String)) -> io::Result<Ruleset> {
-    // The request is JSON, because the syntax of nft cannot escape a name.
+    // Pass the command to `nft` as JSON. Its usual syntax has no escapes, so a table's name could be taken for further commands.
     let request = json!({ "nftables": [{ "list": { "table": { "family": family, "name": name } } }] });
     let mut command = programs::command("nft");
     command.args(["--json", "--terse", &request.to_string()]);
@@ -229,7 +230,7 @@ impl From<Value> for Object {
 }
 
 impl Ruleset {
-    /// Parses the JSON in which `nft` lists a table or the whole ruleset.
+    /// Parses the output of `nft --json list table` or `nft --json list ruleset`.
     pub(crate) fn parse(json: impl Read) -> serde_json::Result<Self> {
         let listing: Listing = serde_json::from_reader(BufReader::new(json))?;
         let mut chains = BTreeMap::new();
