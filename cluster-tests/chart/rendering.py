@@ -84,10 +84,14 @@ class Manifests(unittest.TestCase):
         cache, _ = map(tomllib.loads, configurations(manifests))
         [origin] = cache["origin"]
         self.assertIn("docker.io", origin["registries"])
-        self.assertTrue(origin["honor_max_age"])
+        self.assertNotIn("honor_max_age", origin)
         self.assertFalse(cache["directory"]["accept_shards"])
         self.assertGreater(cache["content"]["keep_free_percent"], 15)
         self.assertNotIn("ClusterRole", manifests)
+
+    def test_only_public_registries_honor_max_age(self) -> None:
+        cache, _ = map(tomllib.loads, configurations(render(ONLY_IMAGE, "--set=honorMaxAge=true,registries={private.example}")))
+        self.assertEqual([origin["name"] for origin in cache["origin"] if origin.get("honor_max_age")], ["public-registries"])
 
     def test_options_add_and_remove_objects(self) -> None:
         manifests = render(ALL_VALUES, "--set=containerd.enabled=false")

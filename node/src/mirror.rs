@@ -38,11 +38,11 @@ pub struct MirrorOptions {
     /// With --mirror: networks that may read besides this machine, such as 10.0.1.0/24. They also need --listen.
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', requires = "mirror", conflicts_with_all = ["config", "serve"])]
     pub clients: Vec<IpNet>,
-    /// With --mirror: revalidate every request. By default, public content of well-known hosts is served for its lifetime.
+    /// With --mirror: revalidate every request. This is the default.
     #[arg(long, requires = "mirror", conflicts_with_all = ["config", "serve"])]
     pub revalidate: bool,
-    /// With --mirror: serve public content of all mirrors for its lifetime, not only that of well-known hosts. Use it if your servers
-    /// never replace a released file.
+    /// With --mirror: serve public content for its lifetime, without revalidation. A withdrawn file is then served for up to a week.
+    /// Use it if your servers never replace a released file.
     #[arg(long, requires = "mirror", conflicts_with_all = ["config", "serve", "revalidate"])]
     pub honor_max_age: bool,
 }
@@ -55,14 +55,13 @@ pub(crate) struct Mirrors {
     memory: Option<ByteSize>,
     disk: PathBuf,
     capacity: ByteSize,
-    revalidate: bool,
     honor_max_age: bool,
 }
 
 impl Mirrors {
     /// Returns `None` without `--mirror`.
     pub(crate) fn new(options: &RunOptions) -> Result<Option<Self>, String> {
-        let MirrorOptions { urls, capacity, clients, revalidate, honor_max_age } = &options.mirror;
+        let MirrorOptions { urls, capacity, clients, honor_max_age, .. } = &options.mirror;
         if urls.is_empty() {
             return Ok(None);
         }
@@ -78,7 +77,6 @@ impl Mirrors {
             mirrors,
             listen: options.listen.unwrap_or(default.listen),
             clients: clients.clone(),
-            revalidate: *revalidate,
             honor_max_age: *honor_max_age,
             memory: options.memory,
             capacity: capacity.unwrap_or_else(|| default_capacity(usable_bytes(&disk))),
@@ -100,7 +98,7 @@ impl Mirrors {
             let url = quote(&mirror.secret_url().into());
             let kind = mirror.preset.word();
             text += &format!("[[origin]]\nname = '{}'\nurl = {url}\nkind = '{kind}'\n", mirror.name);
-            if self.honor_max_age || (mirror.has_immutable_releases() && !self.revalidate) {
+            if self.honor_max_age {
                 text += "honor_max_age = true\n";
             }
             if let Some(index) = with_port.iter().position(|other| *other == mirror) {
@@ -246,12 +244,8 @@ mod tests {
     }
 
     #[test]
-    fn only_well_known_hosts_skip_revalidations_unless_a_flag_says_otherwise() {
-        for url in ["docker.io", "pypi.org", "hf.co", "crates.io"] {
-            assert!(honors_max_age(&mirrors(&[url], "")), "{url}");
-            assert!(!honors_max_age(&Mirrors { revalidate: true, ..mirrors(&[url], "") }), "{url}");
-        }
-        for url in ["pypi=pypi.example", "charts.example", "s3.amazonaws.com"] {
+    fn only_a_flag_turns_revalidations_off() {
+        for url in ["docker.io", "pypi.org", "hf.co", "crates.io", "pypi=pypi.example", "s3.amazonaws.com"] {
             assert!(!honors_max_age(&mirrors(&[url], "")), "{url}");
             assert!(honors_max_age(&Mirrors { honor_max_age: true, ..mirrors(&[url], "") }), "{url}");
         }

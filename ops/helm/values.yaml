@@ -7,7 +7,7 @@ imagePullPolicy: IfNotPresent
 # Each entry is {name: SECRET}.
 imagePullSecrets: []
 
-# Registries that are mirrored with `honor_max_age`. Their private images are still authorized for each request.
+# Public registries to mirror. Their private images are still authorized for each request.
 # In both lists, `*` stands for any text. Prefer hosts: with a pattern, containerd sends the pulls of all registries to the cache first.
 publicRegistries:
   - docker.io
@@ -27,6 +27,8 @@ publicRegistries:
   - mcr.microsoft.com
   - public.ecr.aws
   - nvcr.io
+# Whether the `publicRegistries` get `honor_max_age`. A public layer then costs no request, but its withdrawal takes effect late.
+honorMaxAge: false
 # Further registries, such as private ones. They authorize each request, with the pod's own imagePullSecrets.
 # The registry of `image` is mirrored only if it is here or in `origins`.
 registries: []

@@ -3,6 +3,7 @@ image: registry.example:5000/infra/smartswitch:0.8.0-1a2b3c4d-0123456789ab
 imagePullPolicy: Always
 imagePullSecrets: [{name: registry-login}]
 publicRegistries: [docker.io, ghcr.io, registry.k8s.io]
+honorMaxAge: true
 registries: ["registry.example:5000", "*.azurecr.io", ghcr.io]
 origins:
   hub: {url: "https://huggingface.co/", kind: huggingface, honor_max_age: true}

@@ -98,7 +98,9 @@ registries = {{ toJson . }}
 name = "public-registries"
 kind = "registry"
 registries = {{ toJson . }}
+{{- if $.Values.honorMaxAge }}
 honor_max_age = true
+{{- end }}
 {{- end }}
 {{- range $name, $origin := .Values.origins }}
 {{- include "smartswitch.checkSize" (list (print "origins." $name ".bandwidth") (get $origin "bandwidth") 1) }}

@@ -149,15 +149,6 @@ impl Mirror {
     fn authority(&self) -> &str {
         &self.url[Position::BeforeHost..Position::AfterPort]
     }
-
-    /// Whether the server is a well-known public service that never replaces a released file.
-    ///
-    /// PyTorch and NVIDIA upload wheels again. The patterns of Helm and S3 also match servers that replace files in place.
-    pub fn has_immutable_releases(&self) -> bool {
-        !matches!(self.preset, Preset::Helm | Preset::S3)
-            && !matches!(self.host(), PYTORCH | NVIDIA)
-            && self.preset.knows(self.host())
-    }
 }
 
 /// Parses a URL, and refuses those whose password could pass for a host or a path. Without a scheme it is `https`.

@@ -127,7 +127,7 @@ impl Preset {
         Self::ALL.into_iter().find(|preset| preset.knows(host)).unwrap_or(Self::Http)
     }
 
-    pub(super) fn knows(self, host: &str) -> bool {
+    fn knows(self, host: &str) -> bool {
         self.hosts().iter().any(|pattern| matches(pattern, host))
     }
 

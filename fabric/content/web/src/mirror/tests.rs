@@ -172,12 +172,3 @@ proptest! {
         }
     }
 }
-
-#[test]
-fn hosts_that_replace_wheels_have_no_immutable_releases() {
-    for (url, expected) in
-        [("pypi.org", true), ("download.pytorch.org/whl/cpu", false), ("pypi.nvidia.com", false)]
-    {
-        assert_eq!(Mirror::parse(url).unwrap().has_immutable_releases(), expected, "{url}");
-    }
-}
