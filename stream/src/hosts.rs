@@ -34,23 +34,39 @@ pub struct Client {
 
 /// The access rules of all topics.
 #[derive(Debug, Default)]
-pub struct HostRules(Vec<DescribeAclsResource>);
+pub struct HostRules {
+    topics: Vec<DescribeAclsResource>,
+    are_hidden: bool,
+}
 
 impl HostRules {
     /// Takes the rules for topics from an answer to `DescribeAcls`.
     pub fn new(topics: Vec<DescribeAclsResource>) -> Self {
         let names_hosts = topics.iter().flat_map(|topic| &topic.acls).any(|rule| &*rule.host != ANY);
-        Self(if names_hosts { topics } else { Vec::new() })
+        Self { topics: if names_hosts { topics } else { Vec::new() }, are_hidden: false }
     }
 
-    /// Returns whether no rule names a host.
+    /// Stands for rules that the brokers refuse to list. Any of them might deny a host, so they refuse everything.
+    pub fn hidden() -> Self {
+        Self { topics: Vec::new(), are_hidden: true }
+    }
+
+    /// Returns whether these rules are [hidden](Self::hidden).
+    pub fn are_hidden(&self) -> bool {
+        self.are_hidden
+    }
+
+    /// Returns whether the rules are known, and none names a host.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.topics.is_empty() && !self.are_hidden
     }
 
     /// Returns whether a rule denies the operation to the client's host, or allows it to other hosts only.
     pub fn refuse(&self, client: &Client, operation: Operation, topic: &str) -> bool {
-        let resources = self.0.iter().filter(|resource| match resource.pattern_type {
+        if self.are_hidden {
+            return true;
+        }
+        let resources = self.topics.iter().filter(|resource| match resource.pattern_type {
             PREFIXED => topic.starts_with(&*resource.resource_name),
             _ => [topic, ANY].contains(&&*resource.resource_name),
         });

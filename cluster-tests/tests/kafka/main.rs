@@ -339,6 +339,15 @@ fn consumers_read_only_what_the_brokers_allow() {
     assert!(read("reader", "wrong", "clicks").is_err());
 }
 
+#[test]
+fn a_node_that_may_not_list_acls_serves_no_topic_unless_it_ignores_them() {
+    enter_namespace();
+    let scratch = Scratch::new("kafka-acls").unwrap();
+    let settings = Settings { namespace: None, address: "127.0.0.1", more: operating::LOGINS };
+    let _broker = Broker::start(scratch.path(), settings).unwrap();
+    operating::hidden_acls_close_all_topics(scratch.path());
+}
+
 /// The steps share a broker, which takes long to start.
 #[test]
 fn long_a_node_behaves_like_a_broker() {

@@ -1,6 +1,7 @@
 //! Peers, logins, rights, and brokers that are away.
 
 use std::path::Path;
+use std::process::Command;
 
 use cluster_tests::kafka::Broker;
 use cluster_tests::wait;
@@ -11,7 +12,7 @@ use kafka_protocol::messages::{
 };
 
 use crate::wire::{Wire, name, read_at};
-use crate::{BROKER, NODE, PATIENCE, append, smartswitch, start_node};
+use crate::{BROKER, NODE, PATIENCE, append, smartswitch, smartswitch_binary, start_node};
 
 /// Settings of a broker with access rules, and a listener with logins.
 pub(crate) const LOGINS: &str = "\
@@ -62,6 +63,15 @@ fn deny(topic: &'static str, user: &'static str, host: &'static str) {
     Wire::to(BROKER).ask(2, &CreateAclsRequest::default().with_creations(rules.into()));
 }
 
+/// Connects to the other node from `host`, and logs in.
+fn log_in(user: &str, host: &str) -> Wire {
+    let mut node = Wire::from_host(host, OTHER);
+    // After version 0, tokens have no header.
+    assert_eq!(node.ask(0, &SaslHandshakeRequest::default().with_mechanism("PLAIN".into())).error_code, 0);
+    node.exchange(format!("\0{user}\0p").as_bytes());
+    node
+}
+
 pub(crate) fn rights_hold_after_a_reload_of_the_password(folder: &Path) {
     deny("closed", "User:node", "*");
     deny("salaries", "User:ann", "127.0.0.5");
@@ -80,16 +90,6 @@ pub(crate) fn rights_hold_after_a_reload_of_the_password(folder: &Path) {
     })
     .unwrap();
 
-    let log_in = |user: &str, host| {
-        let mut node = Wire::from_host(host, OTHER);
-        // After version 0, tokens have no header.
-        assert_eq!(
-            node.ask(0, &SaslHandshakeRequest::default().with_mechanism("PLAIN".into())).error_code,
-            0
-        );
-        node.exchange(format!("\0{user}\0p").as_bytes());
-        node
-    };
     let fetch = |user, host, topic| log_in(user, host).fetch(&read_at(topic, &[0])).remove(0);
     let is_denied = || fetch("ann", "127.0.0.5", "salaries").error_code == TOPIC_AUTHORIZATION_FAILED;
     wait::until_true("the rule", PATIENCE, is_denied).unwrap();
@@ -102,6 +102,72 @@ pub(crate) fn rights_hold_after_a_reload_of_the_password(folder: &Path) {
     let error =
         |user| log_in(user, "127.0.0.5").ask(9, &write).responses[0].partition_responses[0].error_code;
     assert_eq!(["ann", "bob"].map(error), [TOPIC_AUTHORIZATION_FAILED, 0]);
+}
+
+/// Denies the user `node` the right to list ACLs, and allows all other operations on the cluster.
+fn hide_acls_from_the_node() {
+    const CLUSTER: i8 = 4;
+    const ALL: i8 = 2;
+    const DESCRIBE: i8 = 8;
+    const DENY: i8 = 2;
+    const ALLOW: i8 = 3;
+    let rules =
+        [(ALLOW, "User:*", ALL), (DENY, "User:node", DESCRIBE)].map(|(permission, user, operation)| {
+            AclCreation::default()
+                .with_resource_type(CLUSTER)
+                .with_resource_name("kafka-cluster".into())
+                .with_principal(user.into())
+                .with_host("*".into())
+                .with_operation(operation)
+                .with_permission_type(permission)
+        });
+    Wire::to(BROKER).ask(2, &CreateAclsRequest::default().with_creations(rules.into()));
+}
+
+pub(crate) fn hidden_acls_close_all_topics(folder: &Path) {
+    append("open", 0, "record");
+    let password = folder.join("password");
+    std::fs::write(&password, "p").unwrap();
+    let configuration = |key: &str| {
+        let login = format!("mechanism = 'plain'\nuser = 'node'\npassword_file = {password:?}");
+        other_node("127.0.0.1:19094", &format!("{key}\n[kafka.sasl]\n{login}\n"))
+    };
+    let _node = start_node(folder, "hidden", &configuration(""));
+    let admin = format!("http://{OTHER_ADMIN}");
+    let reload = |key| {
+        std::fs::write(folder.join("hidden.toml"), configuration(key)).unwrap();
+        smartswitch(&["reload", "--admin", &admin]);
+    };
+    let status =
+        || Command::new(smartswitch_binary().unwrap()).args(["status", "--admin", &admin]).output().unwrap();
+    let fetch = || log_in("ann", "127.0.0.5").fetch(&read_at("open", &[0])).remove(0);
+    let wait_for_code =
+        |code| wait::until_true("the error code", PATIENCE, || fetch().error_code == code).unwrap();
+    wait_for_code(0);
+    let partition = PartitionProduceData::default().with_records(fetch().records);
+    let topic = TopicProduceData::default().with_name(name("open")).with_partition_data(vec![partition]);
+    let request = ProduceRequest::default().with_acks(1).with_topic_data(vec![topic]);
+    let write =
+        || log_in("ann", "127.0.0.5").ask(9, &request).responses.remove(0).partition_responses.remove(0);
+
+    hide_acls_from_the_node();
+    wait_for_code(TOPIC_AUTHORIZATION_FAILED);
+    let refused = write();
+    assert_eq!(refused.error_code, TOPIC_AUTHORIZATION_FAILED);
+    assert!(refused.error_message.unwrap().contains("cannot list the brokers' ACLs"));
+    let faulty = status();
+    let shown = String::from_utf8_lossy(&faulty.stdout);
+    assert!(!faulty.status.success(), "{shown}");
+    assert!(shown.contains("`Describe`") && shown.contains("`ignore_host_acls = true`"), "{shown}");
+
+    reload("ignore_host_acls = true");
+    wait_for_code(0);
+    assert_eq!(write().error_code, 0);
+    assert!(status().status.success());
+    assert!(!smartswitch(&["stream", "status", "--admin", &admin]).contains("ACLs"));
+
+    reload("");
+    wait_for_code(TOPIC_AUTHORIZATION_FAILED);
 }
 
 /// Checks the results and waits in the metrics of a new node. Ends the broker.

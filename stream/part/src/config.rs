@@ -50,6 +50,8 @@ pub struct Config {
     pub schema_registry: Option<SecretUrl>,
     /// Whether offsets of views are committed so that brokers see no lag.
     pub zero_lag_at_brokers: bool,
+    /// Whether the node serves clients without regard to the brokers' ACLs for hosts.
+    pub ignore_host_acls: bool,
     /// Networks that may connect.
     pub clients: Vec<IpNet>,
     /// Bytes of memory for record batches.
@@ -153,6 +155,7 @@ impl Config {
             limit("max_connections_per_client").unwrap_or(max_connections.div_ceil(2));
         let (schema_registry, views) = (schema_registry(&mut table), views(&mut table));
         let zero_lag_at_brokers = table.boolean("zero_lag_at_brokers").is_some_and(|zero| zero.value);
+        let ignore_host_acls = table.boolean("ignore_host_acls").is_some_and(|ignore| ignore.value);
         let span = place.unwrap_or_else(|| table.span.clone());
         table.finish();
         document.listens("[kafka]", address, &span);
@@ -165,6 +168,7 @@ impl Config {
             max_connections_per_client,
             schema_registry,
             zero_lag_at_brokers,
+            ignore_host_acls,
             clients,
             memory,
             tls,

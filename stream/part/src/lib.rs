@@ -136,7 +136,7 @@ pub struct KafkaPart {
     relay: Arc<Relay>,
     compaction: Compaction,
     admission: Admission,
-    /// Tells that there are other views or credentials.
+    /// Tells that a reload has changed views, credentials or `ignore_host_acls`.
     reloaded: Notify,
     /// The datagrams that wait for their topics. `None` without a packet path.
     datagrams: Option<watch::Receiver<filters::Mailboxes>>,
@@ -183,7 +183,7 @@ impl KafkaPart {
         let relay = Arc::new(Relay {
             cluster,
             reads,
-            rules: Rules::default(),
+            rules: Rules::new(config.ignore_host_acls),
             peers,
             packs_commits: config.zero_lag_at_brokers,
             unknown: versions::Unknown::default(),
@@ -258,6 +258,7 @@ impl KafkaPart {
                         "no Kafka broker answers the node's requests for topics and access rules: {error}; {remedy}"
                     );
                     self.retries.fail("refresh", fault);
+                    self.relay.rules.expire();
                 }
             }
             // Clients have waited until the views exist. Some of them ask for an unknown topic only once in five minutes.
@@ -373,6 +374,7 @@ impl Part for KafkaPart {
     fn faults(&self) -> Vec<String> {
         let mut faults = self.port_faults.lock().clone();
         faults.extend(self.retries.faults());
+        faults.extend(self.relay.rules.fault());
         faults.extend(self.topic_faults());
         faults
     }
@@ -384,13 +386,13 @@ impl Part for KafkaPart {
     fn reloads(&self, path: &str, new: &Document<'_>) -> bool {
         let is_credential =
             ["kafka.sasl", "kafka.tls", "kafka.server_tls"].iter().any(|table| path.starts_with(table));
-        path.starts_with("kafka.view") && new.has("kafka")
+        (path.starts_with("kafka.view") || path == "kafka.ignore_host_acls") && new.has("kafka")
             || is_credential && Config::read(new).is_some_and(|new| new.is_secured_like(&self.config))
     }
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
         let Some(config) = Config::read(new) else { return Ok(()) };
-        let Relay { cluster, reads, .. } = &*self.relay;
+        let Relay { cluster, reads, rules, .. } = &*self.relay;
         let views = config.views.iter().map(ViewConfig::open).collect::<Result<Vec<_>, _>>()?;
         if config.is_secured_like(&self.config) {
             let (tls, access) = (acceptor(&config)?, Access::open(&config)?);
@@ -400,6 +402,7 @@ impl Part for KafkaPart {
         // A new view must not hide a topic, not even for a moment.
         wait_briefly(topics::inspect(cluster, &views, &reads.views));
         reads.views.configure(views);
+        rules.set_ignored(config.ignore_host_acls);
         self.reloaded.notify_one();
         Ok(())
     }

@@ -9,11 +9,13 @@ use std::io::{self, ErrorKind};
 
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::protocol::StrBytes;
+use stream::hosts::HostRules;
 use tokio::io::{AsyncBufRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::cluster::{topic_id, topic_name};
 use crate::codes;
 use crate::connection::pass;
+use crate::rights::HIDDEN;
 use crate::view::View;
 
 /// The last version that names topics, and the one that has their ids instead.
@@ -56,13 +58,13 @@ impl Refusal {
         Self { topic: topic.clone(), id: None, code: codes::INVALID_TOPIC, reason }
     }
 
-    pub(crate) fn of_host(topic: &str) -> Self {
-        Self {
-            topic: topic.to_owned(),
-            id: None,
-            code: codes::TOPIC_REFUSED,
-            reason: format!("this host may not write to {topic}"),
-        }
+    pub(crate) fn of_host(topic: &str, rules: &HostRules) -> Self {
+        let reason = if rules.are_hidden() {
+            HIDDEN.to_owned()
+        } else {
+            format!("this host may not write to {topic}")
+        };
+        Self { topic: topic.to_owned(), id: None, code: codes::TOPIC_REFUSED, reason }
     }
 
     /// The node cannot apply rules for hosts without the name of the topic.

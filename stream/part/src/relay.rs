@@ -349,7 +349,9 @@ impl Requests {
             };
             match views.get(&topic) {
                 Some(view) => Some(Refusal::of_view(view)),
-                None => rules.refuse(client, Operation::Write, &topic).then(|| Refusal::of_host(&topic)),
+                None => {
+                    rules.refuse(client, Operation::Write, &topic).then(|| Refusal::of_host(&topic, rules))
+                }
             }
         };
         Ok(produce(&mut self.client, &mut self.broker, len, version, refuse).await?)

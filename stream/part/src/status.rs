@@ -13,7 +13,7 @@ use node_part::right::private;
 use serde::{Deserialize, Serialize};
 
 use crate::counts::TopicStatus;
-use crate::{KafkaPart, rights, trial};
+use crate::{KafkaPart, trial};
 
 /// The beginnings of the troubles and faults whose cause is the cluster.
 const OUTAGES: [&str; 3] = ["no broker answers", "no Kafka broker answers", "broker "];
@@ -152,10 +152,9 @@ impl KafkaPart {
         let away = health.iter().filter_map(|(broker, reason)| {
             Some(format!("broker {broker} does not answer: {}", reason.as_ref()?))
         });
-        let hidden = self.relay.rules.are_hidden().then(|| rights::HIDDEN.to_owned());
         let brokers = away.chain(self.relay.cluster.disagreements()).chain(refusing);
         brokers
-            .chain(hidden)
+            .chain(self.relay.rules.fault())
             .chain(self.compaction.problem())
             .chain(self.relay.reads.views.problems())
             .collect()

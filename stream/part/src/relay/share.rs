@@ -25,6 +25,7 @@ use crate::address::Address;
 use crate::cluster::METADATA;
 use crate::connection::{NodeRequest, decode_response, encode, read};
 use crate::rewrite::{answer, redirect};
+use crate::rights::HIDDEN;
 use crate::view::View;
 use crate::{BoxError, codes};
 
@@ -178,7 +179,8 @@ impl Requests {
             }
             let Some(name) = known_name else { continue };
             if rules.refuse(&self.identity, Operation::Read, name) {
-                let message = "this host may not read the topic".to_owned();
+                let message =
+                    if rules.are_hidden() { HIDDEN } else { "this host may not read the topic" }.to_owned();
                 refusals.insert(id, Refusal { code: codes::TOPIC_REFUSED, message });
             } else if let Some(view) = views.get(name.as_str()) {
                 let message = relay.share_groups.refuse_view(view);
