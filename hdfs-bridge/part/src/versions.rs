@@ -2,14 +2,19 @@
 //!
 //! After a rollback or a restore, a NameNode gives the same ids and generation stamps to other bytes. So the version in a block's name
 //! includes its *digest*: the MD5 of its checksums, which a DataNode computes. The node remembers it until a NameNode restarts.
+//!
+//! The digest of a block without checksums says nothing. Such a block gets a version that only this process uses, and only until a NameNode
+//! restarts.
 
 pub(crate) mod earlier;
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_content::{Object, OriginError};
 use hdfs_bridge::locations::Served;
 use hdfs_bridge::proto::Block;
+use md5::{Digest as _, Md5};
 use naming::space::{Version, hdfs_chunk};
 use naming::{Digest, Name};
 use node_budget::limit;
@@ -26,11 +31,17 @@ pub(crate) struct Versions {
     epoch: AtomicU64,
     /// By a digest of the epoch, and of the block's identity and length.
     known: Cache<Digest, Version>,
+    /// Hashes the key of a block without checksums into its version. Each process has another seed, because each counts its own epochs.
+    seeded_hasher: RandomState,
 }
 
 impl Default for Versions {
     fn default() -> Self {
-        Self { epoch: AtomicU64::new(0), known: Cache::new(limit::scaled_len(MAX_VERSIONS)) }
+        Self {
+            epoch: AtomicU64::new(0),
+            known: Cache::new(limit::scaled_len(MAX_VERSIONS)),
+            seeded_hasher: RandomState::new(),
+        }
     }
 }
 
@@ -68,6 +79,10 @@ impl HdfsPart {
         let key = self.versions.key(block);
         let find = async {
             let digest = self.data_nodes.digest(served, credentials).await?;
+            // For a block without checksums, a DataNode returns the MD5 of no bytes.
+            if digest[..] == Md5::digest([])[..] {
+                return Ok(Version(self.versions.seeded_hasher.hash_one(key)));
+            }
             if earlier::is_cached(self, block, &digest).await {
                 return Ok(earlier::version(block));
             }

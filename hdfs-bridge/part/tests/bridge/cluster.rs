@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -60,6 +60,8 @@ pub(crate) struct Cluster {
     pub(crate) reports: AtomicU64,
     /// Requests for the block's digest.
     pub(crate) digests: AtomicU64,
+    /// Whether the block was written with checksums. `dfs.checksum.type = NULL` turns them off.
+    pub(crate) has_checksums: AtomicBool,
     /// The bytes of the replicas. A change restarts the NameNode, and each of its connections has a receiver.
     pub(crate) stored: watch::Sender<Bytes>,
 }
@@ -93,10 +95,6 @@ pub(crate) fn token(password: &'static [u8]) -> Token {
     Token { identifier: Bytes::new(), password: password.into(), ..Token::default() }
 }
 
-fn checksums_of(data: &[u8]) -> Vec<u8> {
-    data.chunks(512).flat_map(|part| crc32c::crc32c(part).to_be_bytes()).collect()
-}
-
 async fn listener() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind((SERVERS, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -114,6 +112,7 @@ impl Cluster {
         let cluster = Arc::new(Self {
             namenode,
             digests: AtomicU64::new(0),
+            has_checksums: AtomicBool::new(true),
             stored: watch::Sender::new(data.clone().into()),
             data: data.into(),
             block,
@@ -238,20 +237,31 @@ impl Cluster {
         }
     }
 
+    fn checksum_kind(&self) -> ChecksumKind {
+        if self.has_checksums.load(Ordering::Relaxed) { ChecksumKind::Crc32c } else { ChecksumKind::Null }
+    }
+
+    fn checksums_of(&self, data: &[u8]) -> Vec<u8> {
+        if self.checksum_kind() == ChecksumKind::Null {
+            return Vec::new();
+        }
+        data.chunks(512).flat_map(|part| crc32c::crc32c(part).to_be_bytes()).collect()
+    }
+
     fn digest_reply(&self) -> Vec<u8> {
         self.digests.fetch_add(1, Ordering::Relaxed);
-        let md5 = Md5::digest(checksums_of(&self.stored.borrow())).to_vec().into();
+        let md5 = Md5::digest(self.checksums_of(&self.stored.borrow())).to_vec().into();
         TransferReply { digest: Some(BlockDigest { md5 }), ..TransferReply::default() }
             .encode_length_delimited_to_vec()
     }
 
     fn reply(&self, request: &ReadBlock, mode: Mode) -> Pieces {
-        let format = ChecksumFormat { kind: ChecksumKind::Crc32c.into(), bytes_per_checksum: 512 };
+        let format = ChecksumFormat { kind: self.checksum_kind().into(), bytes_per_checksum: 512 };
         let checksums = Format::new(format).unwrap();
         let stored = self.stored.borrow();
         let (start, end) = checksums.align(request.offset, request.length, stored.len() as u64);
         let data = stored.slice(start as usize..end as usize);
-        let sums = checksums_of(&data);
+        let sums = self.checksums_of(&data);
         let mut data = data.to_vec();
         if let Mode::IsCorrupt(at) = mode
             && (start..end).contains(&(at as u64))
@@ -268,7 +278,9 @@ impl Cluster {
         out.push(reply.encode_length_delimited_to_vec().into());
         let mut packets = Packets::new(start);
         // Packets of this size do not end where chunks do.
-        for (data, sums) in data.chunks(100 * 512).zip(sums.chunks(100 * 4)) {
+        let mut sums = sums.chunks(100 * 4);
+        for data in data.chunks(100 * 512) {
+            let sums = sums.next().unwrap_or_default();
             packets.data(&data.to_vec().into(), &sums.to_vec().into(), checksums, &mut out);
         }
         out.push(packets.end());

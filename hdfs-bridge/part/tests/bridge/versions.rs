@@ -48,6 +48,19 @@ async fn a_block_has_its_own_bytes_after_a_rollback() {
 }
 
 #[tokio::test]
+async fn a_block_without_checksums_is_cached_only_until_a_restart() {
+    let bridge = Bridge::located().await;
+    bridge.cluster.has_checksums.store(false, Ordering::Relaxed);
+    for _ in 0..2 {
+        assert!(bridge.read(0..LEN).await.unwrap() == bridge.cluster.data);
+    }
+    assert_eq!(status(&bridge.part)["origin_bytes"], LEN);
+    let other = with_one_other_byte(&bridge.cluster.data);
+    restart_with(&bridge, &other).await;
+    assert!(bridge.read(0..LEN).await.unwrap() == other, "the bytes are from before the rollback");
+}
+
+#[tokio::test]
 async fn a_restart_costs_one_digest_and_no_cached_byte() {
     let bridge = Bridge::located().await;
     bridge.read(0..LEN).await.unwrap();
