@@ -133,7 +133,7 @@ fn matching_datagrams_become_records() {
          [[filter]]\nname = \"syslog\"\nport = 514\nwhere = 'payload.hasText(\"error\")'\ntopic = \"syslog.errors\"\n",
     );
     let namespace = Some(rack.switch_host().namespace.as_str());
-    let more = "auto.create.topics.enable=true";
+    let more = "auto.create.topics.enable=true\nmessage.max.bytes=1200";
     let settings = Settings { namespace, address: "127.0.0.1", more };
     let broker = Broker::start(rack.directory(), settings).unwrap();
     kcat(namespace, &["-b", &broker.address, "-P", "-t", "syslog.errors"], "first\n").unwrap();
@@ -164,6 +164,11 @@ fn matching_datagrams_become_records() {
     let read = || kcat(namespace, &["-b", &broker.address, "-C", "-e", "-t", "other"], "").unwrap();
     wait::until_true("the record in the new topic", PATIENCE, || read() == format!("first\n{LAST}\n"))
         .unwrap();
+
+    let lost = || rack.admin().metrics().unwrap().sum("filter_lost") as u64;
+    assert_eq!(lost(), 0);
+    pass(&rack, 514, 0, &[format!("<6>web: error {}", "x".repeat(1300))]);
+    wait::until_true("the count of the record that is too large", PATIENCE, || lost() == 1).unwrap();
 }
 
 /// Sends datagrams that filters cannot read to a port of the receiver. Two come in IPv4 fragments, and four over

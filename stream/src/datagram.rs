@@ -17,7 +17,7 @@ use fabric_dataplane::packet::UdpDestination;
 use fabric_dataplane::packet::udp4::Udp4;
 
 pub use self::last_failure::LastFailure;
-pub use self::mailbox::Mailbox;
+pub use self::mailbox::{LossCounter, Mailbox, Source};
 use crate::predicate::{Datagram, DatagramPredicate};
 
 /// Which datagrams a filter sees, and which it lets pass.
@@ -46,7 +46,7 @@ fabric_dataplane::counters! {
         unmatched,
         /// Datagrams that could not be evaluated. `on_error` says whether they pass.
         failed,
-        /// Matching datagrams that did not become records, because they came faster than Kafka takes them, or are damaged.
+        /// Matching datagrams that did not become records, because Kafka did not take them in time or at all, or they are damaged.
         lost,
         /// Datagrams that passed unfiltered, because they came in IPv4 fragments.
         fragmented,
@@ -62,14 +62,20 @@ pub struct WorkerFilter {
     filter: Arc<Filter>,
     /// Where matching datagrams go as well.
     mailbox: Option<Arc<Mailbox>>,
+    losses: LossCounter,
     counters: FilterCounters,
     published: Arc<Published>,
 }
 
 impl WorkerFilter {
-    /// A filter that publishes its counters in `published`.
-    pub fn new(filter: Arc<Filter>, mailbox: Option<Arc<Mailbox>>, published: Arc<Published>) -> Self {
-        Self { filter, mailbox, counters: FilterCounters::default(), published }
+    /// A filter that publishes its counters in `published`. The reader of the mailbox counts in `losses`.
+    pub fn new(
+        filter: Arc<Filter>,
+        mailbox: Option<Arc<Mailbox>>,
+        losses: LossCounter,
+        published: Arc<Published>,
+    ) -> Self {
+        Self { filter, mailbox, losses, counters: FilterCounters::default(), published }
     }
 
     /// Returns whether the filter lets a datagram pass. Returns `None` if it is for another port or receiver, or the filter only counts.
@@ -86,10 +92,11 @@ impl WorkerFilter {
         if !is_kept {
             return Some(false);
         }
-        if let Some(mailbox) = &self.mailbox
-            && !(udp.checksums_ok(frame) && mailbox.put(datagram, udp.src.into()))
-        {
-            self.counters.lost += 1;
+        if let Some(mailbox) = &self.mailbox {
+            let source = Source { sender: udp.src.into(), losses: self.losses.clone() };
+            if !(udp.checksums_ok(frame) && mailbox.put(datagram, source)) {
+                self.counters.lost += 1;
+            }
         }
         Some(true)
     }
@@ -251,11 +258,15 @@ mod tests {
         }
     }
 
+    fn losses() -> LossCounter {
+        LossCounter::new(Published::new::<FilterCounters>())
+    }
+
     fn filter(settings: Filter, own: Ipv4Addr) -> (DatagramFilters, Arc<Mailbox>) {
         let mailbox = Arc::new(Mailbox::new(2, 100));
         let filter = Arc::new(settings);
         let published = Published::new::<FilterCounters>();
-        let filter = WorkerFilter::new(filter, Some(Arc::clone(&mailbox)), published);
+        let filter = WorkerFilter::new(filter, Some(Arc::clone(&mailbox)), losses(), published);
         let pending = Arc::<PendingFilters>::default();
         pending.set(vec![filter]);
         (DatagramFilters::new(pending, Some(own)), mailbox)
@@ -312,9 +323,10 @@ mod tests {
         assert_eq!(taken, [b"<3>an error".to_vec(), b"error 2".to_vec()]);
         let FilterCounters { matched, unmatched, lost, .. } = filter.filters[0].counters;
         assert_eq!((matched, unmatched, lost), (4, 1, 2), "one is too long, and one finds no room");
-        assert!(mailbox.put(b"again", RECEIVER));
+        let source = || Source { sender: RECEIVER, losses: losses() };
+        assert!(mailbox.put(b"again", source()));
         mailbox.close();
-        assert!(!mailbox.put(b"too late", RECEIVER));
+        assert!(!mailbox.put(b"too late", source()));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use fabric_dataplane::counters::CounterSet;
+use fabric_dataplane::counters::{CounterSet, Published};
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_dataplane::time::Nanos;
 use fabric_dataplane::worker::TICK;
@@ -25,7 +25,7 @@ use node_part::metrics::Metrics;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
 use parking_lot::Mutex;
-use stream::datagram::{DatagramFilters, FilterCounters, Mailbox, PendingFilters, WorkerFilter};
+use stream::datagram::{DatagramFilters, FilterCounters, LossCounter, Mailbox, PendingFilters, WorkerFilter};
 use tokio::sync::watch;
 
 pub use config::FilterConfig;
@@ -56,7 +56,7 @@ pub struct Filters {
 struct Running {
     config: FilterConfig,
     mailbox: Option<Arc<Mailbox>>,
-    /// The counters of each worker, and then those of the kernel.
+    /// The counters of each worker, and then the [shared ones](Self::shared_counters).
     counters: CounterSet,
     unfiltered: Unfiltered,
 }
@@ -66,14 +66,23 @@ impl Running {
         WorkerFilter::new(
             Arc::clone(&self.config.filter),
             self.mailbox.clone(),
+            LossCounter::new(Arc::clone(self.shared_counters())),
             self.counters.of_worker(worker),
         )
     }
 
+    /// Returns the counters that belong to no worker. They have the counts of the kernel and of the topic's writer.
+    fn shared_counters(&self) -> &Arc<Published> {
+        &self.counters.workers[self.counters.workers.len() - 1]
+    }
+
     fn add_kernel_counts(&self, KernelCounts { fragmented, ipv6, bypassed }: KernelCounts) {
-        if let Some(of_kernel) = self.counters.workers.last() {
-            of_kernel.add(&FilterCounters { fragmented, ipv6, bypassed, ..FilterCounters::default() });
-        }
+        self.shared_counters().add(&FilterCounters {
+            fragmented,
+            ipv6,
+            bypassed,
+            ..FilterCounters::default()
+        });
     }
 
     fn notes(&self) -> Vec<String> {

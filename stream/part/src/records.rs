@@ -12,7 +12,7 @@ use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEnc
 use node_budget::unix_time;
 use node_part::Draining;
 use node_part::retries::Retries;
-use stream::datagram::Mailbox;
+use stream::datagram::{LossCounter, Mailbox, Source};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -34,6 +34,12 @@ const BATCH: usize = 512 << 10;
 const SEND: Duration = Duration::from_secs(4);
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_millis(500);
+
+/// A datagram that has left its mailbox, and that Kafka has not accepted yet.
+struct PendingRecord {
+    record: Record,
+    losses: LossCounter,
+}
 
 /// Runs a writer for each mailbox, also for those that a reload adds, until the node drains.
 pub(crate) async fn write_all(
@@ -96,6 +102,7 @@ async fn write(cluster: Arc<Cluster>, topic: String, mailbox: Arc<Mailbox>, retr
                     continue;
                 }
                 Ok(Ok(TOO_LARGE)) => {
+                    records.iter().for_each(|pending| pending.losses.increment());
                     tracing::error!(
                         topic,
                         "a datagram is lost: the topic does not accept records of its size"
@@ -106,8 +113,9 @@ async fn write(cluster: Arc<Cluster>, topic: String, mailbox: Arc<Mailbox>, retr
                 Ok(Err(error)) => error,
                 Err(_) => "no answer in time".into(),
             };
+            waiting.push(records);
             if mailbox.is_closed() {
-                let count = records.len();
+                let count = discard(waiting, &mailbox);
                 tracing::error!(
                     %error,
                     topic,
@@ -121,23 +129,34 @@ async fn write(cluster: Arc<Cluster>, topic: String, mailbox: Arc<Mailbox>, retr
             let remedy = "check that the topic exists, and allow the node `Write` on it";
             retries
                 .fail(&task, format!("Kafka does not accept datagrams yet for `{topic}`: {error}; {remedy}"));
-            waiting.push(records);
             sleep(RETRY).await;
             _ = cluster.refresh().await;
         }
     }
 }
 
-fn take(mailbox: &Mailbox) -> Vec<Record> {
+/// Counts the records in `batches` and the rest of the mailbox as lost. Returns their number.
+fn discard(batches: Vec<Vec<PendingRecord>>, mailbox: &Mailbox) -> usize {
+    let taken = batches.into_iter().flatten().map(|pending| pending.losses);
+    let queued = std::iter::from_fn(|| mailbox.take(|_, source| source.losses));
+    let mut count = 0;
+    for losses in taken.chain(queued) {
+        losses.increment();
+        count += 1;
+    }
+    count
+}
+
+fn take(mailbox: &Mailbox) -> Vec<PendingRecord> {
     let timestamp = unix_time(SystemTime::now()).as_millis() as i64;
     let (mut records, mut bytes) = (Vec::new(), 0);
     while bytes < BATCH
-        && let Some((value, sender)) =
-            mailbox.take(|datagram, sender| (Bytes::copy_from_slice(datagram), sender))
+        && let Some((value, Source { sender, losses })) =
+            mailbox.take(|datagram, source| (Bytes::copy_from_slice(datagram), source))
     {
         let sender = Bytes::from(sender.to_string());
         bytes += value.len() + SENDER_HEADER.len() + sender.len();
-        records.push(Record {
+        let record = Record {
             transactional: false,
             control: false,
             delete_horizon: false,
@@ -152,13 +171,19 @@ fn take(mailbox: &Mailbox) -> Vec<Record> {
             key: None,
             value: Some(value),
             headers: IndexMap::from([(StrBytes::from_static_str(SENDER_HEADER), Some(sender))]),
-        });
+        };
+        records.push(PendingRecord { record, losses });
     }
     records
 }
 
 /// Writes a batch to one of the topic's partitions, each in its turn. Returns the error code of Kafka, 0 for success.
-async fn send(cluster: &Cluster, topic: &str, turn: usize, records: &[Record]) -> Result<i16, BoxError> {
+async fn send(
+    cluster: &Cluster,
+    topic: &str,
+    turn: usize,
+    records: &[PendingRecord],
+) -> Result<i16, BoxError> {
     cluster.follow([topic]).await;
     let partitions = cluster.topic(topic).ok_or("there is no such topic")?.partitions.len();
     let partition = (turn % partitions.max(1)) as i32;
@@ -166,6 +191,7 @@ async fn send(cluster: &Cluster, topic: &str, turn: usize, records: &[Record]) -
     let leader = metadata.leader(topic, partition).ok_or("the partition has no leader")?;
     let mut batch = BytesMut::new();
     let options = RecordEncodeOptions { version: 2, compression: Compression::None };
+    let records = records.iter().map(|pending| &pending.record);
     RecordBatchEncoder::encode(&mut batch, records, &options).map_err(|error| error.to_string())?;
     let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch.freeze()));
     let name = topic_name(topic);
@@ -174,4 +200,34 @@ async fn send(cluster: &Cluster, topic: &str, turn: usize, records: &[Record]) -
     let answer = cluster.ask(&leader.broker.address, PRODUCE, &request, Duration::ZERO).await?;
     let mut partitions = answer.responses.into_iter().flat_map(|topic| topic.partition_responses);
     Ok(partitions.next().ok_or("an empty answer")?.error_code)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use fabric_dataplane::counters::CounterSet;
+    use node_part::config::Document;
+    use stream::datagram::FilterCounters;
+
+    use super::*;
+    use crate::Config;
+    use crate::access::Access;
+
+    #[tokio::test]
+    async fn datagrams_that_are_left_in_a_closed_mailbox_count_for_their_filters() {
+        let config = Config::read(&Document::parse("node.toml", "[kafka]\nbrokers = ['k1:9092']")).unwrap();
+        let without_brokers = Arc::new(Cluster::new(Vec::new(), Access::open(&config).unwrap()));
+        let filters = [(); 2].map(|()| CounterSet::new::<FilterCounters>("filter", None, 1));
+        // Only two of these datagrams fit into a batch.
+        let datagram = vec![0; BATCH / 2];
+        let mailbox = Arc::new(Mailbox::new(5, datagram.len()));
+        for filter in [0, 1, 0, 1, 0] {
+            let losses = LossCounter::new(Arc::clone(&filters[filter].workers[0]));
+            assert!(mailbox.put(&datagram, Source { sender: Ipv4Addr::LOCALHOST, losses }));
+        }
+        mailbox.close();
+        write(without_brokers, "logs".to_owned(), mailbox, Arc::default()).await;
+        assert_eq!(filters.map(|filter| filter.total("lost")), [3, 2]);
+    }
 }

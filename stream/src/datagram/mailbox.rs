@@ -1,17 +1,46 @@
 //! The queue between the workers and the task that writes a topic.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crossbeam_queue::ArrayQueue;
+use fabric_dataplane::counters::Published;
+
+use super::FilterCounters;
+
+/// Counts the datagrams of one filter that are lost after they have entered a mailbox. Several filters may share that mailbox.
+#[derive(Clone, Debug)]
+pub struct LossCounter(Arc<Published>);
+
+impl LossCounter {
+    /// Counts in `counters`, in which no worker may publish.
+    pub fn new(counters: Arc<Published>) -> Self {
+        Self(counters)
+    }
+
+    /// Counts one lost datagram.
+    pub fn increment(&self) {
+        self.0.add(&FilterCounters { lost: 1, ..FilterCounters::default() });
+    }
+}
+
+/// Where a datagram in a mailbox comes from.
+#[derive(Debug)]
+pub struct Source {
+    /// The address of its sender.
+    pub sender: Ipv4Addr,
+    /// The counter of the filter that has let it pass.
+    pub losses: LossCounter,
+}
 
 /// Datagrams on their way from workers to a topic. Their memory is used again, so that workers allocate nothing.
 #[derive(Debug)]
 pub struct Mailbox {
     is_closed: AtomicBool,
     free: ArrayQueue<Vec<u8>>,
-    /// Each datagram with its sender.
-    full: ArrayQueue<(Vec<u8>, Ipv4Addr)>,
+    /// Each datagram with its source.
+    full: ArrayQueue<(Vec<u8>, Source)>,
 }
 
 impl Mailbox {
@@ -34,7 +63,7 @@ impl Mailbox {
     }
 
     /// Copies a datagram into the mailbox. Returns `false` if that is full or closed.
-    pub(super) fn put(&self, datagram: &[u8], sender: Ipv4Addr) -> bool {
+    pub fn put(&self, datagram: &[u8], source: Source) -> bool {
         if self.is_closed() {
             return false;
         }
@@ -45,14 +74,14 @@ impl Mailbox {
             return false;
         }
         memory.extend_from_slice(datagram);
-        _ = self.full.push((memory, sender));
+        _ = self.full.push((memory, source));
         true
     }
 
-    /// Takes the oldest datagram out, and hands it to `read` with its sender. `None` if there is none.
-    pub fn take<T>(&self, read: impl FnOnce(&[u8], Ipv4Addr) -> T) -> Option<T> {
-        let (mut memory, sender) = self.full.pop()?;
-        let result = read(&memory, sender);
+    /// Takes the oldest datagram out, and hands it to `read` with its source. `None` if there is none.
+    pub fn take<T>(&self, read: impl FnOnce(&[u8], Source) -> T) -> Option<T> {
+        let (mut memory, source) = self.full.pop()?;
+        let result = read(&memory, source);
         memory.clear();
         _ = self.free.push(memory);
         Some(result)
