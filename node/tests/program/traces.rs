@@ -149,7 +149,7 @@ fn start_cache(environment: &str, telemetry: &str, origin: u16) -> Node {
     let file = crate::support::fresh_directory().join("node.toml");
     let text = format!(
         "[admin]\nlisten = '127.0.0.1:0'\n[telemetry]\n{telemetry}\n[content]\nlisten = '127.0.0.1:0'\n\
-         [[origin]]\nname = 'depot'\nurl = 'http://127.0.0.1:{origin}/'\n"
+         [[origin]]\nname = 'depot'\nurl = 'http://127.0.0.1:{origin}/secret-token/'\n"
     );
     std::fs::write(&file, text).unwrap();
     Node::start_after(environment, &["--config", file.to_str().unwrap()], std::process::Stdio::inherit())
@@ -258,6 +258,23 @@ fn a_long_request_makes_short_spans() {
     assert!(spans.iter().any(|span| seen(span, &["url.path"])[0].starts_with("/depot/broken/aaa")));
     for span in spans {
         assert!(span.encoded_len() < 2000, "{} has {} bytes", span.name, span.encoded_len());
+    }
+}
+
+#[test]
+fn no_node_traces_the_path_in_the_url_of_an_origin() {
+    let (port, batches) = collector();
+    let (origin, release) = slow_origin();
+    let section = format!("[[origin]]\nname = 'depot'\nurl = 'http://127.0.0.1:{origin}/secret-token/'\n");
+    let pair = Pair::start_with_origins("token", &telemetry(port), &section);
+    release.send(()).unwrap();
+    traced_request(&pair.second, "/depot/large", 1).read_to_end(&mut Vec::new()).unwrap();
+    let mut missing = vec!["GET /depot/*", "ask node", "answer node", "GET"];
+    while !missing.is_empty() {
+        for span in next_spans(&batches) {
+            assert!(!format!("{span:?}").contains("secret"), "{span:?}");
+            missing.retain(|name| *name != span.name);
+        }
     }
 }
 

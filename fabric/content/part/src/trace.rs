@@ -107,7 +107,9 @@ pub(crate) fn question(node: NodeId) -> Context {
     call("ask node", || vec![KeyValue::new("node", node.to_string())])
 }
 
-/// Returns the context of a request to an HTTP origin, within the current one. The span has neither the query nor a password.
+/// Returns the context of a request to an HTTP origin, within the current one.
+///
+/// The span names only the server. The path may have a token, from the origin's `url` or from a redirect.
 pub(crate) fn origin_request(method: &Method, uri: &Uri) -> Context {
     call(span_name(method), || {
         let scheme = uri.scheme_str().unwrap_or("http");
@@ -117,7 +119,7 @@ pub(crate) fn origin_request(method: &Method, uri: &Uri) -> Context {
             method_attribute(method),
             KeyValue::new("server.address", host.to_owned()),
             KeyValue::new("server.port", i64::from(port)),
-            KeyValue::new("url.full", format!("{scheme}://{host}:{port}{}", uri.path())),
+            KeyValue::new("url.scheme", scheme.to_owned()),
         ]
     })
 }
