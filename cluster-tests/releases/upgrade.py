@@ -49,6 +49,12 @@ def wait_progress(loads: list[Load]) -> None:
         load.assert_no_failure()
 
 
+class MixedFolderFiles(FolderFiles):
+    """Reads from nodes of both releases. One of 0.8.0 serves a replaced file for five seconds."""
+
+    lag_s = 7
+
+
 def upgrade(fleet: Fleet, node: Member, binary: Path, loads: list[Load]) -> None:
     """Drains a node as a load balancer would, and restarts it with the binary. It must keep its cache, and read from its peers."""
     name = f"kept-{node.number}"
@@ -77,7 +83,7 @@ def upgrade(fleet: Fleet, node: Member, binary: Path, loads: list[Load]) -> None
 
 def clients(fleet: Fleet, key_prefix: str) -> list[Client]:
     arguments = [(node, fleet.origins, Report(fleet.folder / "events")) for node in fleet.nodes]
-    found = [kind(*each) for each in arguments for kind in (LargeFiles, SmallFiles, FolderFiles, WebFiles)]
+    found = [kind(*each) for each in arguments for kind in (LargeFiles, SmallFiles, MixedFolderFiles, WebFiles)]
     keys = [Key(f"{key_prefix}-{node.number}") for node in fleet.nodes]
     return found + [Keys(*each, keys) for each in arguments]
 

@@ -18,8 +18,6 @@ from .report import Report
 HANG_S = 60
 # Slower requests are among the events.
 SLOW_S = 5
-# A node may serve the earlier version of a folder's file for five seconds.
-FOLDER_LAG_S = 7
 # Other nodes may miss the writes of a node that is cut off, for `lease_ms`: see docs/consistency.md.
 CUT_OFF_LAG_S = 1.1
 SMALL = 900
@@ -128,8 +126,8 @@ class Client:
             if version is None:
                 raise WrongAnswer(f"{path}{index}: wrong bytes from {start} on, from {response.getheader('X-Cache')}")
             if version + 1 < len(versions) and versions[version + 1] < began - lag_s:
-                # A node serves its copy while it cannot reach the origin. For an HTTP origin it must say so.
-                is_excused = origin == "folder" or "stale-if-error" in response.getheader("Cache-Status", "")
+                # A node that serves its copy because it cannot reach the origin must say so.
+                is_excused = "stale-if-error" in response.getheader("Cache-Status", "")
                 raise (ConnectionError if is_excused else WrongAnswer)(f"{path}{index}: old version, {response.getheader('Cache-Status')}")
 
         try:
@@ -170,8 +168,11 @@ class WebFiles(Client):
 
 
 class FolderFiles(Client):
+    # Seconds for which a node may serve a replaced file.
+    lag_s = 0
+
     def request(self) -> int:
-        return self.download_changing("folder", "/folder/", LENGTHS, FOLDER_LAG_S)
+        return self.download_changing("folder", "/folder/", LENGTHS, self.lag_s)
 
 
 class PooledFiles(Client):

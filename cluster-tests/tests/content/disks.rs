@@ -29,11 +29,17 @@ fn a_killed_node_serves_from_its_disk_and_publishes_nothing_twice() {
 
 #[test]
 fn a_restarted_node_serves_its_copy_while_the_node_with_the_folder_is_down() {
-    let mut site = Site::with("content-restarted-alone", &[NEAR]);
+    let mut site = Site::with_folder_keys("content-restarted-alone", &[NEAR], "stale_if_error = true");
     let file = site.file("a.bin", 3 * MIB);
     assert_same(&site.read(NEAR, "files/a.bin").body, &file);
     site.wait_copy(NEAR, "files/a.bin");
-    site.kill(crate::site::ORIGIN);
+    site.kill(ORIGIN);
+    site.kill(NEAR);
+    site.start(NEAR);
+    assert_same(&site.read(NEAR, "files/a.bin").body, &file);
+
+    // Without the directory, only the stored description tells of `stale_if_error`.
+    site.kill(crate::DIRECTORY);
     site.kill(NEAR);
     site.start(NEAR);
     assert_same(&site.read(NEAR, "files/a.bin").body, &file);

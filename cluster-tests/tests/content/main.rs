@@ -87,7 +87,7 @@ fn a_reader_outlives_a_cut_to_the_node_it_reads_from() {
 
 #[test]
 fn a_copy_serves_while_the_origin_is_away() {
-    let mut site = Site::with("content-origin-away", &[NEAR, FAR]);
+    let mut site = Site::with_folder_keys("content-origin-away", &[NEAR, FAR], "stale_if_error = true");
     let file = site.file("a.bin", LARGE);
     assert_same(&site.read(NEAR, "files/a.bin").body, &file);
     site.wait_copy(NEAR, "files/a.bin");
@@ -96,13 +96,16 @@ fn a_copy_serves_while_the_origin_is_away() {
     site.pause(ORIGIN);
     read.extend(take(&mut reader, LARGE));
     assert_same(&read, &file);
-    // Nodes ask for the version of a file again after five seconds.
-    thread::sleep(Duration::from_secs(6));
     for node in [NEAR, FAR] {
         let asked = Instant::now();
         assert_same(&site.read(node, "files/a.bin").body, &file);
         assert!(asked.elapsed() < DELAY, "node {node}: {:?}", asked.elapsed());
     }
+}
+
+#[test]
+fn a_download_from_a_copy_outlives_the_node_with_the_folder() {
+    outlives("content-origin-end", |site| site.kill(ORIGIN));
 }
 
 #[test]
@@ -235,9 +238,5 @@ fn no_reply_has_bytes_of_two_versions() {
         version
     });
     assert!(has_seen_a_change.load(Relaxed), "no reader saw two versions");
-    // A new version is seen after five seconds at the latest.
-    site.wait("the last version", |site| {
-        let read = site.try_read(NEAR, "files/a.bin")?;
-        (read.first_chunk() == Some(&last.to_le_bytes())).then_some(())
-    });
+    assert_eq!(site.read(NEAR, "files/a.bin").body.first_chunk(), Some(&last.to_le_bytes()));
 }

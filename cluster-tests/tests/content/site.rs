@@ -24,6 +24,8 @@ pub(crate) const MIB: usize = 1 << 20;
 pub(crate) struct Site {
     fleet: Fleet,
     agent: Agent,
+    /// Further keys in the `[[origin]]` of the folder.
+    folder_keys: &'static str,
 }
 
 /// A whole reply.
@@ -50,7 +52,12 @@ impl DerefMut for Site {
 
 impl Site {
     pub(crate) fn with(name: &str, readers: &[u64]) -> Self {
-        let mut site = Self::prepare(name);
+        Self::with_folder_keys(name, readers, "")
+    }
+
+    /// Like [`Self::with`], with further keys in the `[[origin]]` of the folder.
+    pub(crate) fn with_folder_keys(name: &str, readers: &[u64], folder_keys: &'static str) -> Self {
+        let mut site = Self { folder_keys, ..Self::prepare(name) };
         site.fleet.start(DIRECTORY);
         for node in [&[ORIGIN], readers].concat() {
             site.start_reader(node);
@@ -58,7 +65,7 @@ impl Site {
         site
     }
 
-    /// The same, before any node runs.
+    /// Returns a site in which no node runs yet.
     pub(crate) fn prepare(name: &str) -> Self {
         Self::prepare_with_founders(name, &[DIRECTORY])
     }
@@ -66,15 +73,16 @@ impl Site {
     pub(crate) fn prepare_with_founders(name: &str, founders: &[u64]) -> Self {
         let fleet = Fleet::prepare(name, founders);
         std::fs::create_dir(fleet.path("files")).unwrap();
-        Self { fleet, agent: Agent::new_with_defaults() }
+        Self { fleet, agent: Agent::new_with_defaults(), folder_keys: "" }
     }
 
     /// Starts a node with content.
     pub(crate) fn start_reader(&mut self, node: u64) {
         self.fleet.configure(node, &[DIRECTORY], "");
         let (folder, web) = (self.path("files"), address_of_web());
+        let keys = self.folder_keys;
         let origins = format!(
-            "[[origin]]\nname = \"files\"\npath = {folder:?}\n[[origin]]\nname = \"web\"\nurl = \"http://{web}/\"\n"
+            "[[origin]]\nname = \"files\"\npath = {folder:?}\n{keys}\n[[origin]]\nname = \"web\"\nurl = \"http://{web}/\"\n"
         );
         self.fleet.add_content(node, if node == ORIGIN { &origins } else { "" });
         self.fleet.start(node);

@@ -1,10 +1,13 @@
 //! Files over HTTP, as readers and scripts see them.
 
 use std::process::Command;
+use std::thread;
+use std::time::Duration;
 
 use crate::support::pair::Pair;
 use crate::support::{Node, agent, assert_has, fresh_directory, said, smartswitch, write_config};
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 /// Status, body, and a header of a reply.
@@ -50,6 +53,79 @@ fn a_second_node_serves_the_files_of_the_first() {
     assert_eq!((&found["chunks"], &found["origins"][0]), (&2.into(), &"0000000000000001".into()));
     let second = "0000000000000002";
     assert_eq!((&found["copies"][second], &found["in_memory"][1]), (&2.into(), &second.into()));
+}
+
+/// Starts two nodes, with `keys` in the folder's `[[origin]]`. The second node has cached `a.txt`, which contains `old`.
+fn pair_with_cached_file(keys: &str) -> Pair {
+    let pair = Pair::start_with_origins("cached-file", "", keys);
+    replace_file(&pair, "old");
+    assert_eq!(read_file(&pair), (200, "old".to_owned()));
+    pair
+}
+
+fn replace_file(pair: &Pair, content: &str) {
+    std::fs::write(pair.folder.join("next"), content).unwrap();
+    std::fs::rename(pair.folder.join("next"), pair.folder.join("a.txt")).unwrap();
+}
+
+/// Returns the status and the body of `a.txt` at the second node.
+fn read_file(pair: &Pair) -> (u16, String) {
+    let (status, body, _) = get(&format!("{}/shared/a.txt", pair.files()), &[], "");
+    (status, body)
+}
+
+#[test]
+fn another_node_notices_at_once_that_a_file_is_replaced_or_deleted() {
+    for keys in ["", "stale_if_error = true"] {
+        let pair = pair_with_cached_file(keys);
+        replace_file(&pair, "new");
+        assert_eq!(read_file(&pair), (200, "new".to_owned()), "{keys}");
+        std::fs::remove_file(pair.folder.join("a.txt")).unwrap();
+        assert_eq!(read_file(&pair).0, 404, "{keys}");
+    }
+}
+
+#[test]
+fn another_node_waits_for_a_slow_node_with_the_folder() {
+    let pair = pair_with_cached_file("");
+    pair.first.signal(Signal::SIGSTOP);
+    replace_file(&pair, "new");
+    thread::scope(|scope| {
+        let reader = scope.spawn(|| read_file(&pair));
+        thread::sleep(Duration::from_secs(2));
+        pair.first.signal(Signal::SIGCONT);
+        assert_eq!(reader.join().unwrap(), (200, "new".to_owned()));
+    });
+}
+
+#[test]
+fn a_cached_file_is_refused_while_the_node_with_the_folder_is_down() {
+    let mut pair = pair_with_cached_file("");
+    pair.first.stop(Signal::SIGTERM);
+    let (status, text) = read_file(&pair);
+    assert_eq!(status, 502, "{text}");
+    assert_has(&text, &["node", "`stale_if_error = true`"]);
+}
+
+#[test]
+fn stale_if_error_serves_a_cached_file_while_the_node_with_the_folder_is_down() {
+    let mut pair = pair_with_cached_file("stale_if_error = true");
+    pair.first.stop(Signal::SIGKILL);
+    for _ in 0..2 {
+        assert_eq!(read_file(&pair), (200, "old".to_owned()));
+    }
+}
+
+#[test]
+fn remember_s_spares_the_revalidation_of_a_file_in_a_folder() {
+    let pair = pair_with_cached_file("remember_s = 60");
+    replace_file(&pair, "new");
+    assert_eq!(read_file(&pair), (200, "old".to_owned()));
+
+    let pair = pair_with_cached_file("remember_s = 1");
+    replace_file(&pair, "new");
+    thread::sleep(Duration::from_secs(1));
+    assert_eq!(read_file(&pair), (200, "new".to_owned()));
 }
 
 #[test]

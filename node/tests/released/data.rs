@@ -190,25 +190,42 @@ fn assert_caches_and_directories(release: &str) {
 
     // Without the directory, node 1 and the origin, node 2 has only its disk.
     let alone = data.start(2, &web(free_address().unwrap().into()));
-    let copies =
-        [("folder", "note.txt", 900), ("folder", "deep/table.txt", 1_300_000), ("web", SMALL.0, SMALL.1)];
-    for (origin, path, length) in copies {
-        let url = format!("http://{}/{origin}/{path}", alone.address("files http://"));
-        let mut response = wait(path, || ureq::get(&url).call().ok());
-        assert!(response.body_mut().read_to_vec().unwrap() == content(path, length), "{path}");
-    }
+    assert_cached(&alone, "web", SMALL.0, SMALL.1);
+    // The stored description of a folder's file allows no stale service by itself.
+    let url = format!("http://{}/folder/note.txt", alone.address("files http://"));
+    wait("a refusal that names the key", || {
+        let mut response = agent().get(&url).call().ok()?;
+        assert_eq!(response.status(), 502);
+        response.body_mut().read_to_string().ok()?.contains("stale_if_error").then_some(())
+    });
     drop(alone);
 
     let folder = data.folder.join("folder");
     fs::create_dir(&folder).unwrap();
-    let nodes =
-        data.start_all(&format!("{}[[origin]]\nname = \"folder\"\npath = {folder:?}\n", web(address)));
+    let section = format!("[[origin]]\nname = \"folder\"\npath = {folder:?}\nstale_if_error = true\n");
+    let nodes = data.start_all(&(web(address) + &section));
     FILES.iter().for_each(|file| assert_eq!(read(&nodes[0], file).as_deref(), Some("disk"), "{}", file.0));
     // During an outage, a public body stays public and a private one private.
     drop(origin);
     assert!(read(&nodes[0], &TAGGED).is_some() && read(&nodes[0], &PRIVATE).is_none());
-    drop(nodes);
+
+    // The folder is empty, so node 2 can have its files and their descriptions only from its disk.
+    let [first, second, third] = nodes;
+    wait("the folder's key in the directory", || {
+        json(&second, "directory ls /origin/folder").to_string().contains("stale-if-error").then_some(())
+    });
+    drop(first);
+    assert_cached(&second, "folder", "note.txt", 900);
+    assert_cached(&second, "folder", "deep/table.txt", 1_300_000);
+    drop((second, third));
     data.assert_other_directories();
+}
+
+/// Waits until a node serves a file whose origin is unreachable, and checks its bytes.
+fn assert_cached(node: &Node, origin: &str, path: &str, length: usize) {
+    let url = format!("http://{}/{origin}/{path}", node.address("files http://"));
+    let mut response = wait(path, || ureq::get(&url).call().ok());
+    assert!(response.body_mut().read_to_vec().unwrap() == content(path, length), "{path}");
 }
 
 /// Reads a file of the HTTP origin, and checks its bytes and headers. Returns where it came from, or `None` if it is refused.

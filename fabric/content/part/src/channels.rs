@@ -17,6 +17,7 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 
 use crate::bandwidth::Limiter;
+use crate::config::Place;
 use crate::folder::files::Files;
 use crate::http::{WEB, peers};
 use crate::jobs::census;
@@ -176,7 +177,13 @@ async fn ask(files: &Files, lane: &Lane, question: Bytes) -> Result<Bytes, Failu
     })?;
     let answer = async {
         match question.read {
-            None => Ok(files.find(name).await?.encode_to_vec().into()),
+            None => {
+                let mut thing = Arc::unwrap_or_clone(files.find(name).await?);
+                if let Place::Folder(folder) = &own.place {
+                    thing.remember_s = folder.remember.as_secs();
+                }
+                Ok(thing.encode_to_vec().into())
+            }
             Some(read) => {
                 let found = files.open(name, read.file)?;
                 let permit = lane.acquire(CHUNK_LEN).await;

@@ -8,6 +8,7 @@ mod web;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use fabric_store::{DiskSettings, Settings};
 use ipnet::IpNet;
@@ -71,16 +72,39 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Place {
     /// A folder of this machine.
-    Folder(PathBuf),
+    Folder(FolderOrigin),
     /// An HTTP server.
     Web(Box<WebOrigin>),
+}
+
+/// A folder, and the conditions under which other nodes may serve an old version of its files.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FolderOrigin {
+    /// The absolute path of the folder.
+    pub path: PathBuf,
+    /// How long other nodes may use the description of a file without a revalidation.
+    pub remember: Duration,
+    /// Whether other nodes may serve their cached files while the folder is unavailable.
+    pub stale_if_error: bool,
+}
+
+impl FolderOrigin {
+    /// Returns `None` without a valid `path`.
+    fn read(table: &mut Reader<'_, '_>) -> Option<Self> {
+        let path = absolute(table, "path")?;
+        let remember = web::remember(table);
+        let stale_if_error = table.boolean("stale_if_error").is_some_and(|allows| allows.value);
+        // `WebOrigin` asks for both keys too, and the list of known keys must name them once.
+        table.hide(&["remember_s", "stale_if_error"]);
+        Some(Self { path, remember, stale_if_error })
+    }
 }
 
 impl Place {
     /// Tries whether the folder of an origin can be served now.
     pub(crate) fn probe(&self) -> Result<(), String> {
         match self {
-            Self::Folder(path) => crate::folder::local::Folder::open(path).map(drop),
+            Self::Folder(folder) => crate::folder::local::Folder::open(&folder.path).map(drop),
             Self::Web(_) => Ok(()),
         }
     }
@@ -189,12 +213,12 @@ fn origin(
     let name = name(&mut table);
     let name = table.required("name", "\"models\"", name);
     fleet(&mut table);
-    let path = absolute(&mut table, "path");
+    let folder = FolderOrigin::read(&mut table);
     let policy = DiskPolicy::read(&mut table);
     let many = Registries::read(&mut table, document);
     let web = if table.has("registries") { None } else { WebOrigin::read(&mut table, document, clients) };
-    let place = match (path, web) {
-        (Some(path), None) => Some(Place::Folder(path)),
+    let place = match (folder, web) {
+        (Some(folder), None) => Some(Place::Folder(folder)),
         (None, Some(web)) => Some(Place::Web(Box::new(web))),
         (None, None) if table.has("path") || table.has("url") || table.has("registries") => None,
         _ => {

@@ -2,7 +2,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `files` | finds the origin of a file, and its current version |
+//! | `files` | finds the origin of a file, and publishes this node's origins |
+//! | `files::lookup` | finds the current version of a file, and decides when an older one may be served |
 //! | `local` | a folder of this machine |
 //! | `probe` | notices a folder that is missing |
 //! | `remote` | a folder of other nodes |

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::folder::origin::object;
 use crate::jobs::describe::PathQuery;
-use crate::peer::wire::File;
+use crate::peer::wire::{File, Kind};
 use crate::pools::PoolStatus;
 use crate::tables::Fill;
 use crate::{ContentPart, UNRESERVED};
@@ -249,10 +249,14 @@ impl ContentPart {
                 };
                 File { length, ..File::default() }
             }
-            None => {
-                let thing = self.files.find(name).await.map_err(|failure| failure.text)?;
-                thing.file.ok_or_else(|| format!("{name} is a folder: give a file"))?
-            }
+            None => match self.files.find(name).await {
+                Ok(thing) => thing.file.ok_or_else(|| format!("{name} is a folder: give a file"))?,
+                // During an outage, the holders of the last known version are reported. That serves no content.
+                Err(failure) if failure.kind() == Kind::Unavailable => {
+                    self.files.last_known(name).await.ok_or(failure.text)?
+                }
+                Err(failure) => return Err(failure.text),
+            },
         };
         object(name, file).map_err(|error| error.to_string())
     }

@@ -22,7 +22,7 @@ use node_part::tls::{ClientCa, Tls};
 
 use super::node_names;
 
-/// The longest time for which a revoked token may still read.
+/// The longest time for which a revoked token may still read, or a replaced file may still be served.
 const MAX_REMEMBER_S: u64 = 60;
 /// The longest grace period: one week.
 const MAX_GRACE_S: u64 = 7 * 24 * 3600;
@@ -35,7 +35,7 @@ const PARALLEL_RANGES: u64 = 32;
 /// The expected value of `permission_folders`.
 const FOLDERS: &str = "folders that begin and end with a slash, such as \"/bucket/sets/*/\"";
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 32] = [
+const KEYS: [&str; 30] = [
     "intercept",
     "rack",
     "bandwidth",
@@ -43,7 +43,6 @@ const KEYS: [&str; 32] = [
     "listen",
     "tls",
     "group",
-    "remember_s",
     "kind",
     "host",
     "node_names",
@@ -65,7 +64,6 @@ const KEYS: [&str; 32] = [
     "immutable_paths",
     "permission_folders",
     "ignore_no_store",
-    "stale_if_error",
     "grace_s",
     "proxy",
 ];
@@ -187,7 +185,7 @@ impl WebOrigin {
         let tls = tls(table, "origin.");
         let intercept = intercepted_server(table, document, url.as_ref(), clients);
         let group = table.text("group").map(|group| group.value);
-        let remember = Duration::from_secs(integer(table, "remember_s", 0..=MAX_REMEMBER_S, 0));
+        let remember = remember(table);
         let kind = table.word("kind", &KINDS.map(|kind| (kind.0, kind))).map(|kind| kind.value);
         let mut rules_of_kind = kind.map(|(_, rules)| rules()).unwrap_or_default();
         if let (Some((name, _)), Some((_, place))) = (kind, &url) {
@@ -240,6 +238,11 @@ impl WebOrigin {
             proxy,
         })
     }
+}
+
+/// Reads `remember_s`, which folders have too.
+pub(super) fn remember(table: &mut Reader<'_, '_>) -> Duration {
+    Duration::from_secs(integer(table, "remember_s", 0..=MAX_REMEMBER_S, 0))
 }
 
 fn url(table: &mut Reader<'_, '_>) -> Option<(SecretUrl, Place)> {

@@ -1,5 +1,6 @@
 //! The last known version of each file of another node's folder. It is on this node's disk, so that the node can serve its copy after
-//! a restart while the other node is away. The identities of other nodes' HTTP origins are kept in the same way.
+//! a restart while the other node is unreachable, if the folder has `stale_if_error`.
+//! The identities of other nodes' HTTP origins are kept in the same way.
 //!
 //! A description is the last part of a chunk's name: `/files/ORIGIN/PATH/32=described/DESCRIPTION`.
 

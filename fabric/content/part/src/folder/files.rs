@@ -1,12 +1,14 @@
 //! Finds files: at an origin of this node, or at one of another node.
 
+mod lookup;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_content::outside::{DirectoryError, Tickets};
-use fabric_content::{Content, Directory as _, Object, OriginAt, OriginError};
+use fabric_content::{Content, Directory as _, Object, OriginError};
 use fabric_store::Store;
 use naming::{Component, Digest, Name, NameError, NameRef, NodeId};
 use naming_directory::catalog::capacity::COPIES_OF_A_NAME;
@@ -23,20 +25,17 @@ use super::origin::{self, FileTree, OriginFile};
 use super::remote::Remote;
 use crate::config::Place;
 use crate::peer::neighbours::{Holder, Neighbours};
-use crate::peer::wire::{Entry, Failure, File, Kind, MARK, MAX_QUESTIONS, STALE_MARK, Thing};
+use crate::peer::wire::{Entry, Failure, File, MARK, MAX_QUESTIONS, STALE_MARK, Thing};
 use crate::tables::{Fill, NameTable, name_table};
+use lookup::Seen;
 
-/// How long the description of a file is used before its origin is asked again. Folders of this node are asked each time.
-const FRESH: Duration = Duration::from_secs(5);
-/// How long an origin may take to confirm what is known of a file.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// How long it may take to describe a file of which nothing is known.
-const DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) use lookup::{RECENT, STALE_TIMEOUT};
+
 /// How long a starting node may take to learn of the other nodes. Until then their origins only seem to be away.
 const JOINING: Duration = Duration::from_secs(3);
 /// How long requests to resume without `If-Range` are refused after a change has cut a download. `wget` tries again within ten seconds.
 const REFUSE_RESUME: Duration = Duration::from_secs(60);
-/// The memory for descriptions, which serve while an origin is unreachable: about 100,000.
+/// The memory for the descriptions of files: about 100,000.
 pub(crate) const DESCRIPTION_BYTES: u64 = 40 << 20;
 /// Entries of the tables of cut downloads and of versions.
 const MAX_FILES: usize = 100_000;
@@ -59,8 +58,18 @@ pub(crate) struct Files {
     seen: NameTable<Arc<Mutex<Seen>>>,
     /// The time at which a change of a file last cut a download.
     cut: Cache<Name, Instant>,
-    /// The versions that NDN clients know, by file and number, with the time of their last use. They stay readable when a file is replaced.
-    pub(crate) versions: Cache<(Name, u64), (File, Instant)>,
+    /// The versions that NDN clients know, by file and number. They stay readable when a file is replaced.
+    pub(crate) versions: Cache<(Name, u64), KnownVersion>,
+}
+
+/// A version of a file that NDN clients have read.
+#[derive(Clone, Copy)]
+pub(crate) struct KnownVersion {
+    pub(crate) file: File,
+    /// The time of its last use.
+    pub(crate) used: Instant,
+    /// The time of the last check that the file has not been deleted.
+    pub(crate) checked: Instant,
 }
 
 /// The origins of this node, by their name.
@@ -81,15 +90,19 @@ pub(crate) struct Own {
 pub(crate) fn open_origins(places: &BTreeMap<String, Place>, open: &OwnOrigins) -> OwnOrigins {
     let own = |name: &str, place: &Place| match open.get(name) {
         Some(own) if own.place == *place => Arc::clone(own),
-        _ => Arc::new(open_origin(place)),
+        old => Arc::new(open_origin(place, old.map(Arc::as_ref))),
     };
     places.iter().map(|(name, place)| (name.clone(), own(name, place))).collect()
 }
 
-fn open_origin(place: &Place) -> Own {
-    let folder = match place {
-        Place::Folder(path) => Some(Arc::new(Folder::new(path)) as Arc<dyn FileTree>),
-        Place::Web(_) => None,
+/// Opens an origin. A folder keeps the open files of the `old` origin if the path is the same, because downloads still read them.
+fn open_origin(place: &Place, old: Option<&Own>) -> Own {
+    let folder = match (place, old) {
+        (Place::Folder(new), Some(Own { place: Place::Folder(old), folder, .. })) if new.path == old.path => {
+            folder.clone()
+        }
+        (Place::Folder(new), _) => Some(Arc::new(Folder::new(&new.path)) as Arc<dyn FileTree>),
+        (Place::Web(_), _) => None,
     };
     Own {
         folder,
@@ -103,13 +116,17 @@ fn open_origin(place: &Place) -> Own {
 /// ones.
 fn identity(name: &str, place: &Place, node: NodeId) -> Digest {
     match place {
-        Place::Folder(path) => Digest::of(format!("folder {node} {}", path.display()).as_bytes()),
+        Place::Folder(folder) => Digest::of(format!("folder {node} {}", folder.path.display()).as_bytes()),
         Place::Web(web) => web.identity(name),
     }
 }
 
-/// The last answer of an origin about a file, with its time: the description, or an error.
-type Seen = Option<(Instant, Result<Arc<Thing>, Failure>)>;
+/// An origin as the directory lists it.
+struct ListedOrigin {
+    /// The other nodes that have it and live. The nearest come first.
+    nodes: Vec<Holder>,
+    stale_if_error: bool,
+}
 
 /// A file that was found, ready to be read.
 pub(crate) type Found = Arc<OriginFile>;
@@ -156,7 +173,7 @@ impl Files {
         let is_file = self
             .seen
             .remove(prefix.as_bytes())
-            .is_some_and(|(_, seen)| seen.try_lock().is_ok_and(|seen| matches!(&*seen, Some((_, Ok(_))))));
+            .is_some_and(|(_, seen)| seen.try_lock().is_ok_and(|seen| seen.is_file()));
         // The scan is needless below a file, and for an origin of this node, which is asked each time.
         if !is_file && self.own_origin(prefix).is_none() {
             self.seen.retain(|name, _| !name.as_name().starts_with(prefix));
@@ -180,68 +197,6 @@ impl Files {
         let origin = |(name, _): &(Name, _)| Some(name.as_name().components().nth(1)?.value().to_vec());
         names.extend(listed.iter().filter_map(origin));
         names
-    }
-
-    /// Describes a file, or lists a folder. A description may be [`FRESH`] old, and older while the origin does not answer. Readers
-    /// that ask for a file at the same time share one question, also if it fails.
-    pub(crate) async fn find(&self, name: NameRef<'_>) -> Result<Arc<Thing>, Failure> {
-        self.find_within(name, FRESH).await
-    }
-
-    /// The same with another limit for the age of a description.
-    pub(crate) async fn find_within(
-        &self,
-        name: NameRef<'_>,
-        max_age: Duration,
-    ) -> Result<Arc<Thing>, Failure> {
-        let known = self.seen.get_or_insert_with(&name.to_name(), || Ok::<_, !>(Arc::default()));
-        let Ok(known) = known;
-        let begins = Instant::now();
-        let mut known = known.lock().await;
-        match &*known {
-            Some((at, Ok(thing))) if at.elapsed() < max_age || *at >= begins => return Ok(Arc::clone(thing)),
-            Some((at, Err(failure))) if *at >= begins => return Err(failure.clone()),
-            _ => {}
-        }
-        let asked = async {
-            let (origin, path) = self.origin(name)?;
-            Ok((origin.find(path).await?, origin.at() == OriginAt::ThisNode))
-        };
-        // Nobody waits long for what is known already.
-        let patience = if matches!(&*known, Some((_, Ok(_)))) { PATIENCE } else { DEADLINE };
-        let late = || Err(Failure::unavailable("the origin does not answer"));
-        let found = timeout(patience, asked).await.unwrap_or_else(|_| late());
-        match (found, &mut *known) {
-            (Ok((thing, is_local)), known) => {
-                let thing = Arc::new(thing);
-                // Listings may be long.
-                let is_kept = !is_local && thing.file.is_some();
-                if is_kept && !matches!(known, Some((_, Ok(old))) if *old == thing) {
-                    self.descriptions.keep(name, thing.file).await;
-                } else if let Some(file) = thing.file.filter(|_| is_kept) {
-                    self.descriptions.restore(name, &file);
-                }
-                *known = is_kept.then(|| (Instant::now(), Ok(Arc::clone(&thing))));
-                Ok(thing)
-            }
-            (Err(failure), Some((at, Ok(thing)))) if failure.kind() == Kind::Unavailable => {
-                *at = Instant::now();
-                Ok(Arc::clone(thing))
-            }
-            (Err(failure), known) => {
-                if failure.kind() != Kind::Unavailable {
-                    self.descriptions.keep::<File>(name, None).await;
-                } else if self.started.elapsed() >= JOINING
-                    && let file @ Some(_) = self.descriptions.find(name).await
-                {
-                    let thing = Arc::new(Thing { file, entries: Vec::new() });
-                    *known = Some((Instant::now(), Ok(Arc::clone(&thing))));
-                    return Ok(thing);
-                }
-                *known = Some((Instant::now(), Err(failure.clone())));
-                Err(failure)
-            }
-        }
     }
 
     /// Forgets the description of a file if `error` says that its origin has another version. Returns the file's name then.
@@ -340,13 +295,24 @@ impl Files {
 
     /// Returns the other nodes that have the origin of a file and live, the near ones first. `None`: no node has it.
     pub(crate) fn nodes_with_origin(&self, name: NameRef<'_>) -> Option<Vec<Holder>> {
+        Some(self.listed_origin(name)?.nodes)
+    }
+
+    /// Returns the directory's facts about the origin of a file. `None`: no node has it, or the directory has not listed it yet.
+    fn listed_origin(&self, name: NameRef<'_>) -> Option<ListedOrigin> {
         let origin = self.origins.as_name().child(name.components().nth(1)?).ok()?;
         let listed = self.neighbours.origins(origin.as_name())?;
         // Two nodes may have different origins with this name. All readers get the same one.
         let same =
             listed.chunk_by(|(one, _), (other, _)| one.as_name().prefix(3) == other.as_name().prefix(3));
-        let nodes = same.map(|same| self.neighbours.living(same.iter().map(|(_, node)| *node)));
-        nodes.max_by_key(|nodes| !nodes.is_empty())
+        let has_mark = |name: &Name, mark: &[u8]| {
+            name.as_name().components().nth(3).is_some_and(|part| part.value() == mark)
+        };
+        let origins = same.map(|same| ListedOrigin {
+            nodes: self.neighbours.living(same.iter().map(|(_, node)| *node)),
+            stale_if_error: same.iter().any(|(name, _)| has_mark(name, STALE_MARK)),
+        });
+        origins.max_by_key(|origin| !origin.nodes.is_empty())
     }
 
     /// Keeps the directory's list of this node's origins up to date. Entries may be refused or removed, so it compares them with
@@ -379,22 +345,24 @@ impl Files {
     }
 
     /// Returns the entries of an origin in the directory. Its name is `/origin/NAME/IDENTITY`, so that it can move to another node
-    /// while the old one is dead. An HTTP origin has a second entry, with [`MARK`] at the end, and may have one with [`STALE_MARK`].
+    /// while the old one is dead. An HTTP origin has a second entry, with [`MARK`] at the end.
+    /// An origin with `stale_if_error` has a further entry, with [`STALE_MARK`] at the end.
     fn entries(&self, name: &str, place: &Place, node: NodeId, listed: &[(Name, NodeId)]) -> Vec<Copy> {
         let (digest, id) = (identity(name, place, node), node.to_string());
         let parts = [name.as_bytes(), digest.as_bytes(), MARK, id.as_bytes()].map(Component::generic);
         let name =
             |len| Name::of(self.origins.as_name().components().chain(parts.into_iter().take(len))).ok();
-        let names: Vec<Name> = match (place, [2, 3, 4].map(name)) {
-            (Place::Web(web), [Some(plain), Some(marked), Some(own)]) => {
-                // Nodes without the section could not demand a certificate.
-                let allows_stale = web.rules.stale_if_error && web.client_ca().is_none();
-                let stale = plain.as_name().child(Component::generic(STALE_MARK)).ok();
-                let stale = stale.filter(|name| allows_stale && has_room(name, node, listed));
-                web_entries([marked, plain], own, node, listed).into_iter().chain(stale).collect()
-            }
-            (_, [plain, ..]) => plain.into_iter().collect(),
+        let [Some(plain), Some(marked), Some(own)] = [2, 3, 4].map(name) else { return Vec::new() };
+        let stale = plain.as_name().child(Component::generic(STALE_MARK)).ok();
+        let (mut names, allows_stale) = match place {
+            Place::Folder(folder) => (vec![plain], folder.stale_if_error),
+            // Nodes without the section could not demand a certificate.
+            Place::Web(web) => (
+                web_entries([marked, plain], own, node, listed),
+                web.rules.stale_if_error && web.client_ca().is_none(),
+            ),
         };
+        names.extend(stale.filter(|name| allows_stale && has_room(name, node, listed)));
         names.into_iter().map(|name| Copy { name, digest, length: 0 }).collect()
     }
 
@@ -460,7 +428,7 @@ fn has_room(name: &Name, node: NodeId, listed: &[(Name, NodeId)]) -> bool {
 /// A folder of origins, as a listing.
 pub(crate) fn folder_of(names: BTreeSet<Vec<u8>>) -> Thing {
     let entry = |name: Vec<u8>| Entry { name: name.into(), is_folder: true, length: 0, modified: 0 };
-    Thing { file: None, entries: names.into_iter().map(entry).collect() }
+    Thing { entries: names.into_iter().map(entry).collect(), ..Thing::default() }
 }
 
 #[cfg(test)]

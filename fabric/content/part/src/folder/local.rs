@@ -130,7 +130,7 @@ impl Folder {
         let opened = self.opened(path)?;
         let metadata = opened.metadata().map_err(unreadable)?;
         if metadata.is_dir() {
-            return Ok(Thing { file: None, entries: self.entries(path, opened)? });
+            return Ok(Thing { entries: self.entries(path, opened)?, ..Thing::default() });
         }
         let mut file = describe(&metadata)?;
         file.number = self.numbering.assign(path, file.version, version::changed(&metadata));
@@ -146,7 +146,7 @@ impl Folder {
         {
             self.reading.keep(path, file.version, &Arc::new(version));
         }
-        Ok(Thing { file: Some(file), entries: Vec::new() })
+        Ok(file.into())
     }
 
     /// Lists a folder. An error fails the whole listing: programs that mirror a folder delete the files that are not listed.

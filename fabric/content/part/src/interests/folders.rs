@@ -10,11 +10,11 @@ use fabric_interests::Wanted;
 use fabric_interests::packet::MAX_DATA;
 use fabric_interests::request::Form;
 use naming::NameRef;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Station;
 use super::host::Read;
-use crate::folder::files::Files;
+use crate::folder::files::{Files, KnownVersion, RECENT, STALE_TIMEOUT};
 use crate::folder::numbering::NUMBER_BITS;
 use crate::peer::neighbours::Neighbours;
 use crate::peer::wire::{File, Kind};
@@ -39,45 +39,53 @@ impl Folders {
     /// Reads the wanted chunk. `None` if neither the origin nor a copy has it.
     pub(super) async fn read(&self, wanted: &Wanted<'_>) -> Option<Read> {
         for _ in 0..ATTEMPTS {
-            let file = match wanted.version {
+            let known = match wanted.version {
                 Some(version) => self.find_version(wanted.file, version).await?,
-                None => self.files.find(wanted.file).await.ok()?.file?,
+                None => checked_now(self.files.find(wanted.file).await.ok()?.file?),
             };
+            let file = known.file;
             let data = match self.fetch(wanted, file).await {
                 // The next description has the new version.
                 Err(OriginError::Changed) if wanted.version.is_none() => continue,
                 data => data.ok()?,
             };
             let version = wanted.version.unwrap_or(number(file));
-            self.files.versions.insert((wanted.file.to_name(), version), (file, Instant::now()));
+            self.files
+                .versions
+                .insert((wanted.file.to_name(), version), KnownVersion { used: Instant::now(), ..known });
             return Some(Read { version, file_length: file.length, data, is_reusable: true });
         }
         None
     }
 
-    async fn find_version(&self, name: NameRef<'_>, version: u64) -> Option<File> {
+    /// Finds the version that an Interest names. Its bytes never change, so an Interest needs no revalidation of its own.
+    async fn find_version(&self, name: NameRef<'_>, version: u64) -> Option<KnownVersion> {
         let key = (name.to_name(), version);
-        let known = self.files.versions.get(&key);
-        if let Some((file, _)) = known.filter(|(_, used)| used.elapsed() < VERSION_LIFETIME) {
-            // A file that is deleted or closed to the node takes all its versions with it.
-            let is_withdrawn = self
-                .files
-                .find(name)
-                .await
-                .is_err_and(|failure| matches!(failure.kind(), Kind::Gone | Kind::Refused));
-            if is_withdrawn {
+        if let Some(known) = self.files.versions.get(&key)
+            && known.used.elapsed() < VERSION_LIFETIME
+        {
+            if known.checked.elapsed() < RECENT && !self.files.is_own(name) {
+                return Some(known);
+            }
+            if self.is_withdrawn(name).await {
                 // A new file with the same name must not bring the version back.
                 self.files.versions.remove(&key);
+                return None;
             }
-            return (!is_withdrawn).then_some(file);
+            return Some(checked_now(known.file));
         }
-        let is_it = |file: &File| number(*file) == version;
-        let mut file = self.files.find(name).await.ok()?.file?;
-        if !is_it(&file) && version > number(file) {
+        let mut file = self.files.find_recent(name).await.ok()?.file?;
+        if version > number(file) {
             // The client may have learned of a newer version at another node.
-            file = self.files.find_within(name, Duration::ZERO).await.ok()?.file?;
+            file = self.files.revalidate(name).await.ok()?.file?;
         }
-        Some(file).filter(is_it)
+        (number(file) == version).then(|| checked_now(file))
+    }
+
+    /// Whether the origin says that a file is deleted, or closed to the node. That ends all its versions. An outage ends none.
+    async fn is_withdrawn(&self, name: NameRef<'_>) -> bool {
+        let found = timeout(STALE_TIMEOUT, self.files.find(name)).await;
+        matches!(found, Ok(Err(failure)) if matches!(failure.kind(), Kind::Gone | Kind::Refused))
     }
 
     /// Returns the data of the wanted chunk, if it is needed. A folder does not keep a file of one chunk open. So that is fetched for
@@ -100,7 +108,7 @@ impl Folders {
         if self.files.is_own(name) {
             return None;
         }
-        let file = self.files.find(name).await.ok()?.file.filter(|file| fits_packet(*file))?;
+        let file = self.files.find_recent(name).await.ok()?.file.filter(|file| fits_packet(*file))?;
         let found = self.files.open(name, file).ok()?;
         if self.files.content.objects().read(&found.object, 0).await.is_some() {
             return None;
@@ -115,6 +123,10 @@ impl Folders {
         }
         None
     }
+}
+
+fn checked_now(file: File) -> KnownVersion {
+    KnownVersion { file, used: Instant::now(), checked: Instant::now() }
 }
 
 fn fits_packet(file: File) -> bool {

@@ -31,10 +31,10 @@ pub(super) fn bytes_in(share: &[Range<u64>]) -> u64 {
 }
 
 impl Prefetcher {
-    /// Returns the current version of a folder's file.
+    /// Returns the version of a folder's file that the prefetch has just opened, or else the current one.
     pub(super) async fn current_object(&self, uri: &Uri) -> Result<Object, BoxError> {
         let name = origin::name(uri.path())?;
-        let thing = self.frontend.files.find(name.as_name()).await.map_err(|failure| failure.text)?;
+        let thing = self.frontend.files.find_recent(name.as_name()).await.map_err(|failure| failure.text)?;
         Ok(origin::object(name.as_name(), thing.file.ok_or("it is a folder")?)?)
     }
 

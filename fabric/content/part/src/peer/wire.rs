@@ -40,7 +40,7 @@ pub(crate) const MAX_QUESTIONS: usize = 256;
 
 /// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. An origin without such a name is a folder.
 pub(crate) const MARK: &[u8] = b"web";
-/// Ends a further name of an HTTP origin that has `stale_if_error`. It lets nodes without the origin's section serve stale content too.
+/// Ends a further name of a folder or an HTTP origin that has `stale_if_error`. It lets nodes without the origin's section serve stale content too.
 pub(crate) const STALE_MARK: &[u8] = b"stale-if-error";
 
 /// The settings of an HTTP origin that commands need.
@@ -93,6 +93,9 @@ pub(crate) struct Thing {
     /// Of a folder, in the order of their names.
     #[prost(message, repeated, tag = "2")]
     pub(crate) entries: Vec<Entry>,
+    /// The `remember_s` of the origin: seconds for which the receiver may use the description of a file without a revalidation.
+    #[prost(uint64, tag = "3")]
+    pub(crate) remember_s: u64,
 }
 
 /// A version of a file.
@@ -110,6 +113,12 @@ pub(crate) struct File {
     /// The version in NDN names, which grows. 0 if the origin does not number its versions.
     #[prost(uint64, tag = "4")]
     pub(crate) number: u64,
+}
+
+impl From<File> for Thing {
+    fn from(file: File) -> Self {
+        Self { file: Some(file), ..Self::default() }
+    }
 }
 
 /// An entry of a folder.
