@@ -56,8 +56,8 @@ fn a_second_node_serves_the_files_of_the_first() {
 }
 
 /// Starts two nodes, with `keys` in the folder's `[[origin]]`. The second node has cached `a.txt`, which contains `old`.
-fn pair_with_cached_file(keys: &str) -> Pair {
-    let pair = Pair::start_with_origins("cached-file", "", keys);
+fn pair_with_cached_file(name: &str, keys: &str) -> Pair {
+    let pair = Pair::start_with_origins(name, "", keys);
     replace_file(&pair, "old");
     assert_eq!(read_file(&pair), (200, "old".to_owned()));
     pair
@@ -77,7 +77,7 @@ fn read_file(pair: &Pair) -> (u16, String) {
 #[test]
 fn another_node_notices_at_once_that_a_file_is_replaced_or_deleted() {
     for keys in ["", "stale_if_error = true"] {
-        let pair = pair_with_cached_file(keys);
+        let pair = pair_with_cached_file("file-changed", keys);
         replace_file(&pair, "new");
         assert_eq!(read_file(&pair), (200, "new".to_owned()), "{keys}");
         std::fs::remove_file(pair.folder.join("a.txt")).unwrap();
@@ -87,7 +87,7 @@ fn another_node_notices_at_once_that_a_file_is_replaced_or_deleted() {
 
 #[test]
 fn another_node_waits_for_a_slow_node_with_the_folder() {
-    let pair = pair_with_cached_file("");
+    let pair = pair_with_cached_file("file-slow", "");
     pair.first.signal(Signal::SIGSTOP);
     replace_file(&pair, "new");
     thread::scope(|scope| {
@@ -100,7 +100,7 @@ fn another_node_waits_for_a_slow_node_with_the_folder() {
 
 #[test]
 fn a_cached_file_is_refused_while_the_node_with_the_folder_is_down() {
-    let mut pair = pair_with_cached_file("");
+    let mut pair = pair_with_cached_file("file-refused", "");
     pair.first.stop(Signal::SIGTERM);
     let (status, text) = read_file(&pair);
     assert_eq!(status, 502, "{text}");
@@ -109,7 +109,7 @@ fn a_cached_file_is_refused_while_the_node_with_the_folder_is_down() {
 
 #[test]
 fn stale_if_error_serves_a_cached_file_while_the_node_with_the_folder_is_down() {
-    let mut pair = pair_with_cached_file("stale_if_error = true");
+    let mut pair = pair_with_cached_file("file-stale", "stale_if_error = true");
     pair.first.stop(Signal::SIGKILL);
     for _ in 0..2 {
         assert_eq!(read_file(&pair), (200, "old".to_owned()));
@@ -118,11 +118,11 @@ fn stale_if_error_serves_a_cached_file_while_the_node_with_the_folder_is_down() 
 
 #[test]
 fn remember_s_spares_the_revalidation_of_a_file_in_a_folder() {
-    let pair = pair_with_cached_file("remember_s = 60");
+    let pair = pair_with_cached_file("file-remembered", "remember_s = 60");
     replace_file(&pair, "new");
     assert_eq!(read_file(&pair), (200, "old".to_owned()));
 
-    let pair = pair_with_cached_file("remember_s = 1");
+    let pair = pair_with_cached_file("file-expired", "remember_s = 1");
     replace_file(&pair, "new");
     thread::sleep(Duration::from_secs(1));
     assert_eq!(read_file(&pair), (200, "new".to_owned()));
