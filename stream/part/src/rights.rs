@@ -66,6 +66,10 @@ impl Rules {
         self.known.lock().as_ref().is_some_and(|known| known.rules.are_hidden())
     }
 
+    fn have_expiry(&self) -> bool {
+        self.known.lock().as_ref().is_some_and(|known| known.confirmed.is_some())
+    }
+
     /// Forgets the rules if they are older than [`MAX_AGE`]. Call it after a refresh has failed.
     pub(crate) fn expire(&self) {
         if self.are_ignored.load(Ordering::Relaxed) {
@@ -95,6 +99,8 @@ impl Rules {
         let (rules, confirmed) = match answer.error_code {
             0 => (HostRules::new(answer.resources), Some(Instant::now())),
             codes::SECURITY_DISABLED => (HostRules::default(), None),
+            // Any internal error of a broker has this code, so it does not end a valid list before its time.
+            codes::UNKNOWN if self.have_expiry() => return codes::check(codes::UNKNOWN),
             // An authorizer that keeps its rules elsewhere, such as Apache Ranger's, throws an exception that has no code.
             codes::CLUSTER_REFUSED | codes::UNKNOWN => {
                 if !self.are_hidden() {
@@ -131,13 +137,26 @@ mod tests {
         let rules = Rules::new(false);
         for (code, is_hidden) in [
             (codes::CLUSTER_REFUSED, true),
-            (0, false),
-            (codes::UNKNOWN, true),
             (codes::SECURITY_DISABLED, false),
+            (codes::UNKNOWN, true),
+            (0, false),
+            (codes::CLUSTER_REFUSED, true),
         ] {
             learn(&rules, code).unwrap();
             assert_eq!([is_refused(&rules), rules.fault().is_some()], [is_hidden; 2], "{code}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_internal_error_of_a_broker_ends_a_list_only_after_its_time() {
+        let rules = Rules::new(false);
+        learn(&rules, 0).unwrap();
+        assert!(learn(&rules, codes::UNKNOWN).is_err());
+        assert!(!is_refused(&rules));
+        tokio::time::advance(2 * MAX_AGE).await;
+        rules.expire();
+        learn(&rules, codes::UNKNOWN).unwrap();
+        assert!(is_refused(&rules));
     }
 
     #[test]
