@@ -14,18 +14,18 @@ use naming::component::ComponentType;
 use node_budget::{Lane, guarded, limit};
 use opentelemetry::trace::FutureExt as _;
 use prost::Message as _;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use crate::bandwidth::Limiter;
 use crate::config::Place;
-use crate::folder::files::Files;
+use crate::folder::files::{Files, Own};
 use crate::http::{WEB, peers};
 use crate::jobs::census;
 use crate::peer::chunks::{self, CHECKED_CHUNKS, Giver};
 use crate::peer::neighbours::Station;
 use crate::peer::runs;
 use crate::peer::wire::{
-    DISCARDS, Failure, MAX_QUESTIONS, ORIGINS, Question, RUNS, SPANS, STATIONS, Serves, TREES, answer,
+    DISCARDS, Failure, MAX_QUESTIONS, ORIGINS, Question, RUNS, SPANS, STATIONS, Serves, TREES, Thing, answer,
 };
 use crate::trace;
 use crate::{ContentPart, jobs};
@@ -170,26 +170,38 @@ async fn ask(files: &Files, lane: &Lane, question: Bytes) -> Result<Bytes, Failu
     let own = files
         .own_origin(name)
         .ok_or_else(|| Failure::unavailable("the node does not have this origin any more"))?;
-    let _place = own.questions.try_acquire().map_err(|_| {
-        Failure::unavailable(format!(
-            "{MAX_QUESTIONS} reads of this origin are already waiting: it is slow, or hangs"
-        ))
-    })?;
     let answer = async {
-        match question.read {
-            None => {
-                let mut thing = Arc::unwrap_or_clone(files.find(name).await?);
-                if let Place::Folder(folder) = &own.place {
-                    thing.remember_s = folder.remember.as_secs();
-                }
-                Ok(thing.encode_to_vec().into())
-            }
-            Some(read) => {
-                let found = files.open(name, read.file)?;
-                let permit = lane.acquire(CHUNK_LEN).await;
-                Ok(guarded(files.fetch(&found, read.chunk).await?, permit))
-            }
-        }
+        let Some(read) = question.read else {
+            return Ok(describe(files, &own, name).await?.encode_to_vec().into());
+        };
+        let _read_permit = try_acquire(&own.reads, "reads")?;
+        let found = files.open(name, read.file)?;
+        let permit = lane.acquire(CHUNK_LEN).await;
+        Ok(guarded(files.fetch(&found, read.chunk).await?, permit))
     };
     answer.with_context(trace::answer(name, &question.trace)).await
+}
+
+/// Describes a file of this node's origin for a peer, or lists a folder. Each hit at a peer waits for this.
+async fn describe(files: &Files, own: &Own, name: NameRef<'_>) -> Result<Thing, Failure> {
+    let mut thing = match files.find_unchanged(name) {
+        Some(file) => file.into(),
+        None => {
+            let _permit = try_acquire(&own.lookups, "lookups")?;
+            Arc::unwrap_or_clone(files.find(name).await?)
+        }
+    };
+    if let Place::Folder(folder) = &own.place {
+        thing.remember_s = folder.remember.as_secs();
+    }
+    Ok(thing)
+}
+
+/// Takes one of an origin's permits. `requests` names their kind in the error.
+fn try_acquire<'a>(permits: &'a Semaphore, requests: &str) -> Result<SemaphorePermit<'a>, Failure> {
+    permits.try_acquire().map_err(|_| {
+        Failure::unavailable(format!(
+            "{MAX_QUESTIONS} {requests} of this origin are already waiting: it is slow, or hangs"
+        ))
+    })
 }

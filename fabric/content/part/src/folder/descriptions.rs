@@ -30,11 +30,14 @@ impl Descriptions {
         }
     }
 
-    /// Writes an unchanged description again if it has left the disk.
+    /// Returns a number that grows as the disk turns over.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.0.epoch()
+    }
+
+    /// Writes an unchanged description again if it has left the disk. Once in each [epoch](Self::epoch) is enough.
     pub(crate) fn restore(&self, name: NameRef<'_>, file: &impl Message) {
-        if self.0.epoch() > 0
-            && let Some(name) = chunk_name(name, file)
-        {
+        if let Some(name) = chunk_name(name, file) {
             self.0.restore(&name, Chunk::of(chunk::empty(0).freeze()));
         }
     }

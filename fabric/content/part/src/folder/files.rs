@@ -82,8 +82,10 @@ pub(crate) struct Own {
     pub(crate) place: Place,
     /// The reason why the folder could not be opened at the last probe.
     pub(crate) fault: watch::Sender<Option<String>>,
-    /// Places for questions of other nodes.
-    pub(crate) questions: Semaphore,
+    /// Permits for the chunk reads of other nodes.
+    pub(crate) reads: Semaphore,
+    /// Permits for the lookups of other nodes. Their hits need lookups, so busy reads must not use these up.
+    pub(crate) lookups: Semaphore,
 }
 
 /// Opens the origins of a configuration. Those that are `open` already and have not changed stay.
@@ -108,7 +110,8 @@ fn open_origin(place: &Place, old: Option<&Own>) -> Own {
         folder,
         place: place.clone(),
         fault: watch::Sender::default(),
-        questions: Semaphore::new(MAX_QUESTIONS),
+        reads: Semaphore::new(MAX_QUESTIONS),
+        lookups: Semaphore::new(MAX_QUESTIONS),
     }
 }
 

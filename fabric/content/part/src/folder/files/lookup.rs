@@ -32,8 +32,8 @@ pub(super) enum Seen {
     /// There was no request, or its result is not cached. That holds for listings, and for the folders of this node.
     #[default]
     Nothing,
-    /// The origin has described a file, in response to a request that began at `asked`.
-    Confirmed { asked: Instant, thing: Arc<Thing>, stored: StoredFile },
+    /// The origin has described a file, in response to a request that began at `asked`. The disk got `stored` in its `epoch`.
+    Confirmed { asked: Instant, thing: Arc<Thing>, stored: StoredFile, epoch: u64 },
     /// The origin was unavailable at `failed`, and its `stale_if_error` allows the last known version.
     Stale { failed: Instant, file: File },
     /// The request has failed. Lookups that began until `shared_until` get the same failure.
@@ -162,8 +162,8 @@ impl Files {
                 *seen = match thing.file {
                     Some(file) if !is_own => {
                         let stored = StoredFile::new(file, allows_stale);
-                        self.store(name, stored, &seen).await;
-                        Seen::Confirmed { asked, thing: Arc::clone(&thing), stored }
+                        let epoch = self.store(name, stored, &seen).await;
+                        Seen::Confirmed { asked, thing: Arc::clone(&thing), stored, epoch }
                     }
                     _ => Seen::Nothing,
                 };
@@ -174,7 +174,7 @@ impl Files {
                     *seen = Seen::Stale { failed: Instant::now(), file };
                     return Ok(Arc::new(file.into()));
                 }
-                if !is_own && !allows_stale && !self.awaits_origins() {
+                if !is_own && self.lacks_stale_if_error(name, allows_stale).await {
                     failure.text = format!("{}; {STALE_HINT}", failure.text);
                 }
                 // All waiting lookups share an outage, so that none of them waits for a second timeout.
@@ -189,12 +189,26 @@ impl Files {
         }
     }
 
-    /// Writes a confirmed description to the disk, unless it is there already.
-    async fn store(&self, name: NameRef<'_>, file: StoredFile, seen: &Seen) {
+    /// Writes a confirmed description to the disk, unless it is there already. Returns the disk's epoch.
+    async fn store(&self, name: NameRef<'_>, file: StoredFile, seen: &Seen) -> u64 {
+        let now = self.descriptions.epoch();
         match seen {
-            Seen::Confirmed { stored, .. } if *stored == file => self.descriptions.restore(name, &file),
+            Seen::Confirmed { stored, epoch, .. } if *stored == file => {
+                if *epoch != now {
+                    self.descriptions.restore(name, &file);
+                }
+            }
             _ => self.descriptions.keep(name, Some(file)).await,
         }
+        now
+    }
+
+    /// Whether this node knows a version of the file, and only the lack of `stale_if_error` keeps it from serving that version.
+    async fn lacks_stale_if_error(&self, name: NameRef<'_>, allows_stale: bool) -> bool {
+        if allows_stale || self.awaits_origins() {
+            return false;
+        }
+        self.descriptions.find::<StoredFile>(name).await.is_some()
     }
 
     /// Returns the version that may be served while the origin is unavailable. `allows_stale` is the directory's `stale_if_error`.
@@ -230,7 +244,7 @@ mod tests {
         let before = Instant::now();
         tokio::time::advance(Duration::from_millis(1)).await;
         let stored = StoredFile::new(FILE, false);
-        let seen = Seen::Confirmed { asked: Instant::now(), thing: Arc::new(FILE.into()), stored };
+        let seen = Seen::Confirmed { asked: Instant::now(), thing: Arc::new(FILE.into()), stored, epoch: 0 };
         tokio::time::advance(Duration::from_millis(1)).await;
         assert!(seen.reuse(before, MaxAge::Remember).is_some());
         assert!(seen.reuse(Instant::now(), MaxAge::Remember).is_none());
