@@ -150,16 +150,16 @@ fn the_kernel_drops_the_write_of_a_node_that_is_frozen_or_killed() {
 
 #[test]
 fn a_frozen_node_executes_no_write_that_waited_in_its_socket() {
-    let setup = Setup::start();
+    let mut setup = Setup::start();
     let mut client = setup.connect(setup.pool(0));
     assert_eq!(client.ask_text(&set("first"), "\r\n").unwrap(), "STORED\r\n");
-    setup.signal(0, Signal::SIGSTOP);
+    setup.nodes[0].pause().unwrap();
     let reply = thread::scope(|scope| {
         let late = scope.spawn(|| client.ask_text(&set("old"), "\r\n").unwrap());
         // The length of the freeze is what is tested.
         thread::sleep(Duration::from_millis(2500));
         assert_eq!(setup.connect(setup.pool(1)).ask_text(&set("new"), "\r\n").unwrap(), "STORED\r\n");
-        setup.signal(0, Signal::SIGCONT);
+        setup.nodes[0].resume();
         late.join().unwrap()
     });
     assert_eq!(reply, "SERVER_ERROR the node did not run while the write waited\r\n");
