@@ -66,7 +66,7 @@ fn deny(topic: &'static str, user: &'static str, host: &'static str) {
 /// Connects to the other node from `host`, and logs in.
 fn log_in(user: &str, host: &str) -> Wire {
     let mut node = Wire::from_host(host, OTHER);
-    // After version 0, tokens have no header.
+    // After a handshake of version 0, the client sends its SASL token without a Kafka request header.
     assert_eq!(node.ask(0, &SaslHandshakeRequest::default().with_mechanism("PLAIN".into())).error_code, 0);
     node.exchange(format!("\0{user}\0p").as_bytes());
     node

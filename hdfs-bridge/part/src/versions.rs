@@ -31,7 +31,7 @@ pub(crate) struct Versions {
     epoch: AtomicU64,
     /// By a digest of the epoch, and of the block's identity and length.
     known: Cache<Digest, Version>,
-    /// Hashes the key of a block without checksums into its version. Each process has another seed, because each counts its own epochs.
+    /// Derives the version of a block without checksums. Its seed is random, so no other process uses the same version.
     seeded_hasher: RandomState,
 }
 

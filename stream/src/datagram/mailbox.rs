@@ -14,7 +14,7 @@ use super::FilterCounters;
 pub struct LossCounter(Arc<Published>);
 
 impl LossCounter {
-    /// Counts in `counters`, in which no worker may publish.
+    /// Returns a counter that adds to `counters`. These must not belong to a worker, because a worker overwrites its own counters.
     pub fn new(counters: Arc<Published>) -> Self {
         Self(counters)
     }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// The unused time that transfers may make up for. Timers fire late, and would otherwise lower the rate.
 const BURST: Duration = Duration::from_millis(50);
-/// Replies up to this length do not wait for their turn. Each hit of a folder's file at a peer waits for such a reply.
+/// Replies up to this length bypass the rate limit. A peer revalidates each hit of a folder's file, and must not wait behind transfers.
 const SHORT_REPLY: usize = 256;
 
 /// A rate that transfers share. They take turns.

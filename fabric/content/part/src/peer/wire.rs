@@ -35,7 +35,8 @@ pub(crate) const ORIGINS: Calls =
     Calls::new(17, "content-origins").max_bytes(8 << 10, MAX_ANSWER).concurrent(1024);
 /// Asks a node for its MAC address. An empty request serves as a ping, because all releases answer it.
 pub(crate) const STATIONS: Calls = Calls::new(18, "content-stations").max_bytes(64, 16).concurrent(64);
-/// Maximum number of concurrent reads, and of concurrent lookups, that peers have at one origin. So an origin that hangs leaves calls for the others.
+/// Maximum number of peers' reads that one origin serves at a time. Lookups have a separate limit of the same size.
+/// The limits keep an origin that hangs from taking all calls of the channel.
 pub(crate) const MAX_QUESTIONS: usize = 256;
 
 /// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. An origin without such a name is a folder.

@@ -36,7 +36,7 @@ pub(super) enum Seen {
     Confirmed { asked: Instant, thing: Arc<Thing>, stored: StoredFile, epoch: u64 },
     /// The origin was unavailable at `failed`, and its `stale_if_error` allows the last known version.
     Stale { failed: Instant, file: File },
-    /// The request has failed. Lookups that began until `shared_until` get the same failure.
+    /// The request to the origin has failed. A lookup that began no later than `shared_until` gets this failure, and sends no request.
     Failed { shared_until: Instant, failure: Failure },
 }
 
@@ -124,7 +124,8 @@ impl Files {
         self.lookup(name, MaxAge::Remember).await
     }
 
-    /// Like [`Self::find`], but accepts a [`RECENT`] description. It must not choose the version that a client gets.
+    /// Like [`Self::find`], but accepts a [`RECENT`] description. The file may have changed since, so do not use the result
+    /// to answer a request for the current version.
     pub(crate) async fn find_recent(&self, name: NameRef<'_>) -> Result<Arc<Thing>, Failure> {
         self.lookup(name, MaxAge::Recent).await
     }
