@@ -36,7 +36,7 @@ use cluster_tests::loopback::free_address;
 use serde_json::Value;
 
 use super::origin::{self, ARTIFACT, FILES, File, PRIVATE, SMALL, SPARSE, TAGGED, WEIGHTS, content};
-use super::{download, json, released, run, start, stores, wait};
+use super::{download, json, released, run, start, stores, wait, wait_true};
 use crate::support::{Node, agent, fresh_directory, said};
 
 const ALONE: &str = "listen = \"127.0.0.1:0\"\n";
@@ -185,7 +185,7 @@ fn assert_caches_and_directories(release: &str) {
     // Only a note on its disk tells node 2 of this origin. An unknown one would be 404, and the note allows no stale file.
     let alone = data.start(2, "");
     let url = format!("http://{}/web/{}", alone.address("files http://"), SMALL.0);
-    wait("the noted origin", || (agent().get(&url).call().ok()?.status() == 502).then_some(()));
+    wait_true("the noted origin", || agent().get(&url).call().is_ok_and(|response| response.status() == 502));
     drop(alone);
 
     // Without the directory, node 1 and the origin, node 2 has only its disk.
@@ -193,10 +193,10 @@ fn assert_caches_and_directories(release: &str) {
     assert_cached(&alone, "web", SMALL.0, SMALL.1);
     // The stored description of a folder's file allows no stale service by itself.
     let url = format!("http://{}/folder/note.txt", alone.address("files http://"));
-    wait("a refusal that names the key", || {
-        let mut response = agent().get(&url).call().ok()?;
+    wait_true("a refusal that names the key", || {
+        let Ok(mut response) = agent().get(&url).call() else { return false };
         assert_eq!(response.status(), 502);
-        response.body_mut().read_to_string().ok()?.contains("stale_if_error").then_some(())
+        response.body_mut().read_to_string().is_ok_and(|text| text.contains("stale_if_error"))
     });
     drop(alone);
 
@@ -211,8 +211,8 @@ fn assert_caches_and_directories(release: &str) {
 
     // The folder is empty, so node 2 can have its files and their descriptions only from its disk.
     let [first, second, third] = nodes;
-    wait("the folder's key in the directory", || {
-        json(&second, "directory ls /origin/folder").to_string().contains("stale-if-error").then_some(())
+    wait_true("the folder's key in the directory", || {
+        json(&second, "directory ls /origin/folder").to_string().contains("stale-if-error")
     });
     drop(first);
     assert_cached(&second, "folder", "note.txt", 900);
@@ -334,11 +334,8 @@ fn wait_names(node: &Node, expected: &Value) {
             .iter()
             .any(|start| name.as_str().unwrap().starts_with(start))
     });
-    wait("the stored names", || {
+    wait_true("the stored names", || {
         let entries = json(node, "directory ls /");
-        names
-            .clone()
-            .all(|name| entries.as_array().unwrap().iter().any(|entry| entry["name"] == *name))
-            .then_some(())
+        names.clone().all(|name| entries.as_array().unwrap().iter().any(|entry| entry["name"] == *name))
     });
 }
