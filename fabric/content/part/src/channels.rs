@@ -14,7 +14,7 @@ use naming::component::ComponentType;
 use node_budget::{Lane, guarded, limit};
 use opentelemetry::trace::FutureExt as _;
 use prost::Message as _;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 
 use crate::bandwidth::Limiter;
 use crate::config::Place;
@@ -25,7 +25,8 @@ use crate::peer::chunks::{self, CHECKED_CHUNKS, Giver};
 use crate::peer::neighbours::Station;
 use crate::peer::runs;
 use crate::peer::wire::{
-    DISCARDS, Failure, MAX_QUESTIONS, ORIGINS, Question, RUNS, SPANS, STATIONS, Serves, TREES, Thing, answer,
+    DISCARDS, Failure, MAX_LOOKUPS, MAX_READS, ORIGINS, Question, RUNS, SPANS, STATIONS, Serves, TREES,
+    Thing, answer,
 };
 use crate::trace;
 use crate::{ContentPart, jobs};
@@ -174,7 +175,7 @@ async fn ask(files: &Files, lane: &Lane, question: Bytes) -> Result<Bytes, Failu
         let Some(read) = question.read else {
             return Ok(describe(files, &own, name).await?.encode_to_vec().into());
         };
-        let _read_permit = try_acquire(&own.reads, "reads")?;
+        let _read_permit = own.reads.try_acquire().map_err(|_| overloaded(MAX_READS, "reads"))?;
         let found = files.open(name, read.file)?;
         let permit = lane.acquire(CHUNK_LEN).await;
         Ok(guarded(files.fetch(&found, read.chunk).await?, permit))
@@ -187,7 +188,7 @@ async fn describe(files: &Files, own: &Own, name: NameRef<'_>) -> Result<Thing, 
     let mut thing = match files.find_unchanged(name) {
         Some(file) => file.into(),
         None => {
-            let _permit = try_acquire(&own.lookups, "lookups")?;
+            let _permit = own.lookups.try_acquire().map_err(|_| overloaded(MAX_LOOKUPS, "lookups"))?;
             Arc::unwrap_or_clone(files.find(name).await?)
         }
     };
@@ -197,11 +198,48 @@ async fn describe(files: &Files, own: &Own, name: NameRef<'_>) -> Result<Thing, 
     Ok(thing)
 }
 
-/// Takes one of an origin's permits. `requests` names their kind in the error.
-fn try_acquire<'a>(permits: &'a Semaphore, requests: &str) -> Result<SemaphorePermit<'a>, Failure> {
-    permits.try_acquire().map_err(|_| {
-        Failure::unavailable(format!(
-            "{MAX_QUESTIONS} {requests} of this origin are already waiting: it is slow, or hangs"
-        ))
-    })
+fn overloaded(limit: usize, requests: &str) -> Failure {
+    Failure::unavailable(format!(
+        "{limit} {requests} of this origin are already waiting: it is slow, or hangs"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use fabric_store::Settings;
+    use naming::Name;
+    use node_budget::Budget;
+
+    use super::*;
+    use crate::config::FolderOrigin;
+    use crate::folder::files::{OwnOrigins, open_origins};
+    use crate::peer::neighbours::Neighbours;
+    use crate::peer::wire::Read;
+
+    #[tokio::test]
+    async fn an_origin_that_refuses_more_reads_still_confirms_its_files() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("f"), "x").unwrap();
+        let store = Store::open(Settings { memory: 64 << 20, disks: Vec::new() }).await.unwrap();
+        let content = Content::new(Arc::new(store.clone()), None, Budget::new(u64::MAX));
+        let lane = Lane::new(content.budget(), 1);
+        let files = Files::new(Neighbours::new(None, "r".parse().unwrap()), content, store).unwrap();
+        let origin =
+            FolderOrigin { path: folder.path().into(), remember: Duration::ZERO, stale_if_error: false };
+        files.set_own(open_origins(&[("a".to_owned(), Place::Folder(origin))].into(), &OwnOrigins::new()));
+        let name: Name = "/files/a/f".parse().unwrap();
+        let question = |read| {
+            let question = Question { name: name.as_bytes().to_vec().into(), read, ..Question::default() };
+            Bytes::from(question.encode_to_vec())
+        };
+
+        let own = files.own_origin(name.as_name()).unwrap();
+        let _reads = own.reads.try_acquire_many(MAX_READS as u32).unwrap();
+        let description = ask(&files, &lane, question(None)).await.unwrap();
+        let file = Thing::decode(description).unwrap().file.unwrap();
+        let refusal = ask(&files, &lane, question(Some(Read { file, chunk: 0 }))).await.unwrap_err();
+        assert!(refusal.text.starts_with("256 reads of this origin"), "{}", refusal.text);
+    }
 }

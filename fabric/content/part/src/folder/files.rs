@@ -25,7 +25,7 @@ use super::origin::{self, FileTree, OriginFile};
 use super::remote::Remote;
 use crate::config::Place;
 use crate::peer::neighbours::{Holder, Neighbours};
-use crate::peer::wire::{Entry, Failure, File, MARK, MAX_QUESTIONS, STALE_MARK, Thing};
+use crate::peer::wire::{Entry, Failure, File, MARK, MAX_LOOKUPS, MAX_READS, STALE_MARK, Thing};
 use crate::tables::{Fill, NameTable, name_table};
 use lookup::Seen;
 
@@ -110,8 +110,8 @@ fn open_origin(place: &Place, old: Option<&Own>) -> Own {
         folder,
         place: place.clone(),
         fault: watch::Sender::default(),
-        reads: Semaphore::new(MAX_QUESTIONS),
-        lookups: Semaphore::new(MAX_QUESTIONS),
+        reads: Semaphore::new(MAX_READS),
+        lookups: Semaphore::new(MAX_LOOKUPS),
     }
 }
 

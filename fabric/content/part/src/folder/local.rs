@@ -40,7 +40,7 @@ const MAX_ENTRIES: usize = 2_000_000;
 const ATTEMPTS: usize = 1000;
 /// A file that has changed within this time may still be growing.
 const RECENT: Duration = Duration::from_secs(2);
-/// Threads that wait for one folder's file system, at most.
+/// Maximum number of threads that read one folder's files. Lookups get as many threads of their own, because each hit waits for one.
 const MAX_THREADS: usize = 32;
 
 #[derive(Clone)]
@@ -49,7 +49,8 @@ pub(crate) struct Folder {
     reading: Arc<Reading>,
     numbering: Arc<Numbering>,
     unchanged: Arc<Unchanged>,
-    threads: Arc<Semaphore>,
+    read_threads: Arc<Semaphore>,
+    lookup_threads: Arc<Semaphore>,
 }
 
 impl Folder {
@@ -57,8 +58,14 @@ impl Folder {
     pub(crate) fn new(path: &Path) -> Self {
         let path = Arc::<Path>::from(path);
         let unchanged = Arc::new(Unchanged::new(Arc::clone(&path)));
-        let threads = Arc::new(Semaphore::new(MAX_THREADS));
-        Self { path, reading: Arc::default(), numbering: Arc::default(), unchanged, threads }
+        Self {
+            path,
+            reading: Arc::default(),
+            numbering: Arc::default(),
+            unchanged,
+            read_threads: Arc::new(Semaphore::new(MAX_THREADS)),
+            lookup_threads: Arc::new(Semaphore::new(MAX_THREADS)),
+        }
     }
 
     pub(crate) fn open(path: &Path) -> Result<Self, String> {
@@ -208,12 +215,13 @@ impl Folder {
         version.read(index, || self.opened(path).ok()?.metadata().ok())
     }
 
-    /// Runs on a thread that may wait for the disk.
+    /// Runs `work` on one of `threads`, where it may wait for the disk.
     async fn blocking<T: Send + 'static>(
         &self,
+        threads: &Arc<Semaphore>,
         work: impl FnOnce(&Self) -> Result<T, OriginError> + Send + 'static,
     ) -> Result<T, OriginError> {
-        let (folder, thread) = (self.clone(), Arc::clone(&self.threads).acquire_owned().await);
+        let (folder, thread) = (self.clone(), Arc::clone(threads).acquire_owned().await);
         let done = tokio::task::spawn_blocking(move || {
             let _thread = thread;
             work(&folder)
@@ -227,7 +235,8 @@ impl FileTree for Folder {
     fn find<'a>(&'a self, path: NameRef<'a>) -> BoxFuture<'a, Result<Thing, Failure>> {
         let path = path.to_name();
         Box::pin(async move {
-            self.blocking(move |folder| folder.find_now(path.as_name())).await.map_err(Failure::from)
+            let found = self.blocking(&self.lookup_threads, move |folder| folder.find_now(path.as_name()));
+            found.await.map_err(Failure::from)
         })
     }
 
@@ -244,7 +253,9 @@ impl FileTree for Folder {
         chunk: u64,
     ) -> BoxFuture<'a, Result<Bytes, OriginError>> {
         let path = path.to_name();
-        Box::pin(self.blocking(move |folder| folder.read_now(path.as_name(), file, chunk)))
+        Box::pin(
+            self.blocking(&self.read_threads, move |folder| folder.read_now(path.as_name(), file, chunk)),
+        )
     }
 
     fn at(&self) -> OriginAt {

@@ -32,12 +32,14 @@ pub(crate) const RUNS: Streams = Streams::new(28, "content-runs").max_chunk_byte
 pub(crate) const DISCARDS: Calls = Calls::new(31, "content-discards").max_bytes(8 << 10, 16).concurrent(64);
 /// Asks a node about the files of its origins.
 pub(crate) const ORIGINS: Calls =
-    Calls::new(17, "content-origins").max_bytes(8 << 10, MAX_ANSWER).concurrent(1024);
+    Calls::new(17, "content-origins").max_bytes(8 << 10, MAX_ANSWER).concurrent(4096);
 /// Asks a node for its MAC address. An empty request serves as a ping, because all releases answer it.
 pub(crate) const STATIONS: Calls = Calls::new(18, "content-stations").max_bytes(64, 16).concurrent(64);
-/// Maximum number of peers' reads that one origin serves at a time. Lookups have a separate limit of the same size.
-/// The limits keep an origin that hangs from taking all calls of the channel.
-pub(crate) const MAX_QUESTIONS: usize = 256;
+/// Maximum number of peers' reads that one origin serves at a time. With [`MAX_LOOKUPS`], it keeps an origin that hangs from
+/// taking all calls of [`ORIGINS`].
+pub(crate) const MAX_READS: usize = 256;
+/// Maximum number of peers' lookups that wait for one origin's file system. Each reader in the fleet can have one.
+pub(crate) const MAX_LOOKUPS: usize = 1024;
 
 /// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. An origin without such a name is a folder.
 pub(crate) const MARK: &[u8] = b"web";

@@ -49,6 +49,15 @@ impl Served {
     }
 }
 
+#[tokio::test]
+async fn a_lookup_does_not_wait_for_reads() {
+    let served = Served::new();
+    let name: Name = "/sub/a".parse().unwrap();
+    let _reads = served.folder.read_threads.try_acquire_many(MAX_THREADS as u32).unwrap();
+    let found = tokio::time::timeout(Duration::from_secs(30), served.folder.find(name.as_name())).await;
+    assert_eq!(found.unwrap().unwrap().file.unwrap().length, 5);
+}
+
 #[test]
 fn files_and_folders_are_found() {
     let served = Served::new();
