@@ -80,16 +80,14 @@ impl Lab {
 
     /// Runs a playbook, and interrupts it once `condition` holds, as Ctrl-C does.
     pub(crate) fn interrupt(&self, playbook: &str, condition: impl Fn() -> bool) {
-        let mut process = self
-            .playbook(playbook)
-            .process_group(0)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
+        let mut process = self.playbook(playbook).process_group(0).stdout(Stdio::null()).spawn().unwrap();
         let reached = wait::until_true("the moment for Ctrl-C", 3 * DEADLINE, condition);
-        run(Command::new("kill").args(["-INT", "--", &format!("-{}", process.id())]));
-        let status = process.wait().unwrap();
+        // Python ignores a Ctrl-C that arrives while it forks, and Ansible forks for each task.
+        let interrupt = || {
+            run(Command::new("kill").args(["-INT", "--", &format!("-{}", process.id())]));
+            process.try_wait().unwrap()
+        };
+        let status = wait::until("the end of the interrupted playbook", DEADLINE, interrupt).unwrap();
         reached.unwrap();
         assert!(!status.success(), "{playbook} ended before it was interrupted");
     }
