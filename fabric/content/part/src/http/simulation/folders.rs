@@ -310,28 +310,27 @@ async fn read_at_random(fleet: &Fleet, mut random: Rng, settings: Settings) -> u
     Run { history: &history.lock(), store: &store.0.lock(), restarts, settings }.check()
 }
 
+/// Checks the histories of many seeds. They must have enough hits, because a node that never has one would pass.
+fn check_random_reads(keys: &str, settings: Settings) {
+    let hits = Vec::from_iter(seeds(sized(8, 40)).into_iter().map(|seed| {
+        let placement = if seed % 2 == 0 { "" } else { POOLED };
+        simulate(seed, &format!("{keys}\n{placement}"), async |fleet, random| {
+            read_at_random(fleet, random, settings).await
+        })
+    }));
+    assert!(hits.iter().sum::<usize>() >= 20 * hits.len(), "too few signed hits: {hits:?}");
+}
+
 #[test]
 fn nobody_reads_a_folder_that_the_store_has_not_just_allowed_to_that_reader() {
-    for seed in seeds(sized(8, 40)) {
-        let placement = if seed % 2 == 0 { "" } else { POOLED };
-        let settings = Settings { remember: REMEMBER, lifetime: IMMUTABLE_LIFETIME, has_all_keys: true };
-        let hits = simulate(seed, &format!("{KEYS}\n{placement}"), async |fleet, random| {
-            read_at_random(fleet, random, settings).await
-        });
-        assert!(hits >= 10, "only {hits} signed requests were answered without the store");
-    }
+    let settings = Settings { remember: REMEMBER, lifetime: IMMUTABLE_LIFETIME, has_all_keys: true };
+    check_random_reads(KEYS, settings);
 }
 
 #[test]
 fn with_one_key_a_hit_is_a_version_that_is_known_to_be_current() {
     let settings = Settings { remember: DEFAULT_REMEMBER, lifetime: DEFAULT_LIFETIME, has_all_keys: false };
-    let hits = Vec::from_iter(seeds(sized(8, 40)).into_iter().map(|seed| {
-        let placement = if seed % 2 == 0 { "" } else { POOLED };
-        simulate(seed, &format!("{ONE_KEY}\n{placement}"), async |fleet, random| {
-            read_at_random(fleet, random, settings).await
-        })
-    }));
-    assert!(hits.iter().sum::<usize>() >= 10 * hits.len(), "too few signed hits: {hits:?}");
+    check_random_reads(ONE_KEY, settings);
 }
 
 #[test]

@@ -136,16 +136,20 @@ fn a_gap_of_another_version_is_a_miss() {
 #[test]
 fn dense_reads_cost_few_requests_if_a_lifetime_or_a_permit_makes_them_hits() {
     const END: u64 = 24 * CHUNK_LEN;
-    for (keys, file) in [
-        (LIFETIMES, File::with_lifetime(LENGTH)),
-        (&format!("{LIFETIMES}\n{POOLED}"), File::with_lifetime(LENGTH)),
-        (PERMITS, File::private(LENGTH)),
+    // The ranges cover two slices of a pooled file. The owner of the second one does not see how the first one was read.
+    for (keys, file, max_requests) in [
+        (LIFETIMES, File::with_lifetime(LENGTH), 13),
+        (&format!("{LIFETIMES}\n{POOLED}"), File::with_lifetime(LENGTH), 22),
+        (PERMITS, File::private(LENGTH), 13),
     ] {
         for ranges in [consecutive(0..END), overlapping(0..END)] {
             with_keys(keys, async |fleet, _| {
                 fleet.server.put(PATH, file);
                 let (requests, bytes) = cost(fleet, 0, &ranges).await;
-                assert!(requests <= 13 && bytes <= END + 9 * CHUNK_LEN, "{requests}, {bytes} bytes");
+                assert!(
+                    requests <= max_requests && bytes <= END + 9 * CHUNK_LEN,
+                    "{requests}, {bytes} bytes"
+                );
             });
         }
     }
