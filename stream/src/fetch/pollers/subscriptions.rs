@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
-use super::{MAX_POLL_BYTES, PollerId, Pollers};
+use super::{MAX_PAUSE, MAX_POLL_BYTES, PollerId, Pollers};
 use crate::fetch::cache::Watermarks;
 use crate::fetch::pacing::LINGER;
 use crate::fetch::routing::{Role, Route};
@@ -187,9 +187,12 @@ impl Pollers {
     }
 
     /// Ends a consumer's subscriptions at servers that throttle the node. The consumer then reads within its own quota.
+    ///
+    /// Subscriptions that were just renewed stay, or the timeouts of many consumers would cause a request in each round trip.
     pub(in crate::fetch) fn cancel_throttled(&mut self, consumer: ConsumerId, now: Instant) -> Vec<CursorId> {
         let pollers = self.watched_by(consumer).into_iter().filter_map(|id| self.pollers.get(&id));
-        let throttled = pollers.filter(|poller| self.is_throttled(&poller.route, now));
+        let throttled = pollers
+            .filter(|poller| self.is_throttled(&poller.route, now) && now > poller.confirmed + MAX_PAUSE);
         let logs: Vec<Log> = throttled.flat_map(|poller| poller.logs.iter().copied()).collect();
         logs.into_iter().flat_map(|log| self.cancel(log)).collect()
     }

@@ -161,6 +161,19 @@ fn consumers_read_within_their_own_quota_while_the_node_is_throttled() {
 }
 
 #[test]
+fn the_timeouts_of_many_consumers_cause_no_loop_while_the_node_is_throttled() {
+    let clients =
+        (0..30).map(|index| Settings { max_wait: millis(200 + 10 * index), ..Settings::reading([0]) });
+    let mut world = with_waiting(1, clients);
+    world.set_quota(NODE_CLIENT_ID, 1.0);
+    trickle(&mut world, &[0], 2, seconds(2));
+    let first = world.exchanges.len();
+    world.run_for(seconds(1));
+    let sent = world.exchanges.len() - first;
+    assert!((1..=10).contains(&sent), "{sent} requests in a second");
+}
+
+#[test]
 fn a_consumer_that_does_not_wait_gets_the_records_of_a_paused_poller() {
     let settings = Settings { max_wait: Duration::ZERO, pause: seconds(3), ..Settings::reading([0]) };
     let mut world = with_waiting(1, [settings]);
