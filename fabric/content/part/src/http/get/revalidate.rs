@@ -154,16 +154,26 @@ pub(super) async fn revalidate(
             return Phase::Serve(candidate.serve_by_proof(request, permission, Outcome::Hit));
         }
     }
-    let result = if proof::for_outage(http, cached, request.origin.clock.now()).is_some() {
+    if proof::for_outage(http, cached, request.origin.clock.now()).is_some() {
         let attempt = || ask_origin_in_time(cache, request, cached);
         let repeated = repeat::until_answered(request, attempt, |revalidation| match revalidation {
             Revalidation::Unavailable(fetched) => Some(&fetched.response),
             _ => None,
         });
-        Box::pin(repeated).await
-    } else {
-        ask_origin(cache, request, cached, decision::probe(http, &cached.selection)).await
-    };
+        let result = Box::pin(repeated).await;
+        if !matches!(result, Err(UpstreamError::Timeout(_))) {
+            return conclude(cache, request, candidate, result).await;
+        }
+        if let Some(permission) = cache.access.check_outage(request, cached).await {
+            return Phase::Serve(candidate.serve_by_proof(
+                request,
+                permission,
+                Outcome::Stale(Reason::Timeout),
+            ));
+        }
+        // The entry cannot be served stale after all, for example because its lifetime has ended meanwhile. So the client waits for the origin.
+    }
+    let result = ask_origin(cache, request, cached, decision::probe(http, &cached.selection)).await;
     conclude(cache, request, candidate, result).await
 }
 

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::Sha256;
 use fabric_web::range::{self, Wanted};
-use headers::{ContentRange, HeaderMapExt as _};
+use headers::{ContentRange, Date, HeaderMapExt as _};
+
+use super::CLOCK;
 
 /// The commit of all files of a hub.
 pub(super) const COMMIT: &str = "5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e";
@@ -25,6 +27,8 @@ pub(crate) struct File {
     /// Whether a request needs a valid token.
     pub(super) is_private: bool,
     pub(super) cache_control: Option<&'static str>,
+    /// Whether its responses have `Date`, from which a node computes their age.
+    pub(super) has_date: bool,
     pub(super) tag: Tag,
     /// The status with which the server refuses all reads.
     pub(super) refusal: Option<StatusCode>,
@@ -102,6 +106,9 @@ impl File {
         let mut headers = HeaderMap::new();
         if let Some(directives) = self.cache_control {
             headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(directives));
+        }
+        if self.has_date {
+            headers.typed_insert(Date::from(CLOCK.now()));
         }
         let tag = match self.tag {
             Tag::Quoted => format!("\"{:040x}\"", self.version),

@@ -42,6 +42,16 @@ fn one_error_brings_no_old_version_back() {
 }
 
 #[test]
+fn a_slow_revalidation_does_not_fail_if_the_lifetime_ends_meanwhile() {
+    with_trees(async |fleet, _| {
+        let file = File { cache_control: Some("public, max-age=4"), has_date: true, ..File::public(5000) };
+        fleet.server.put("/0", file);
+        fleet.fetch(0, "/0").await;
+        read_after_one_error(fleet, "/0", Behavior::Delay(8 * SECOND)).await;
+    });
+}
+
+#[test]
 fn an_outage_delays_only_its_first_clients() {
     with_keys(STALE, async |fleet, _| {
         let paths = cache_files(fleet, 30).await;
