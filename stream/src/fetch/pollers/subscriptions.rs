@@ -188,7 +188,7 @@ impl Pollers {
 
     /// Ends a consumer's subscriptions at servers that throttle the node. The consumer then reads within its own quota.
     ///
-    /// Subscriptions that were just renewed stay, or the timeouts of many consumers would cause a request in each round trip.
+    /// Subscriptions that were confirmed within [`MAX_PAUSE`] stay. Otherwise the timeouts of many consumers would cause a request in each round trip.
     pub(in crate::fetch) fn cancel_throttled(&mut self, consumer: ConsumerId, now: Instant) -> Vec<CursorId> {
         let pollers = self.watched_by(consumer).into_iter().filter_map(|id| self.pollers.get(&id));
         let throttled = pollers

@@ -40,7 +40,7 @@ const MAX_ENTRIES: usize = 2_000_000;
 const ATTEMPTS: usize = 1000;
 /// A file that has changed within this time may still be growing.
 const RECENT: Duration = Duration::from_secs(2);
-/// Maximum number of threads that read one folder's files. Lookups get as many threads of their own, because each hit waits for one.
+/// Maximum number of threads for one folder's reads, and separately for its lookups. Each cache hit needs a lookup, which must not wait behind reads.
 const MAX_THREADS: usize = 32;
 
 #[derive(Clone)]

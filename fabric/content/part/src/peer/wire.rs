@@ -38,7 +38,8 @@ pub(crate) const STATIONS: Calls = Calls::new(18, "content-stations").max_bytes(
 /// Maximum number of peers' reads that one origin serves at a time. With [`MAX_LOOKUPS`], it keeps an origin that hangs from
 /// taking all calls of [`ORIGINS`].
 pub(crate) const MAX_READS: usize = 256;
-/// Maximum number of peers' lookups that wait for one origin's file system. Each reader in the fleet can have one.
+/// Maximum number of peers' lookups that wait for one origin's file system. It is higher than [`MAX_READS`], because each client
+/// request at another node causes a lookup.
 pub(crate) const MAX_LOOKUPS: usize = 1024;
 
 /// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. An origin without such a name is a folder.

@@ -48,6 +48,12 @@ impl Candidate {
         }
     }
 
+    /// Whether a failed revalidation counts as a miss, because the origin is configured elsewhere or a peer is sending the body.
+    /// A peer may still reach the origin, or its configuration may allow a stale response.
+    fn may_ask_peers(&self, request: &ClientRequest) -> bool {
+        !request.origin.is_own() || self.arriving.is_some()
+    }
+
     fn may_fetch_gap(&self, request: &ClientRequest) -> bool {
         self.arriving.is_none()
             && !request.caller.is_only_if_cached()
@@ -161,7 +167,8 @@ pub(super) async fn revalidate(
             _ => None,
         });
         let result = Box::pin(repeated).await;
-        if !matches!(result, Err(UpstreamError::Timeout(_))) {
+        let is_timeout = matches!(result, Err(UpstreamError::Timeout(_)));
+        if !is_timeout || candidate.may_ask_peers(request) {
             return conclude(cache, request, candidate, result).await;
         }
         if let Some(permission) = cache.access.check_outage(request, cached).await {
@@ -225,9 +232,7 @@ pub(super) async fn conclude(
     if let Some(permission) = cache.access.check_outage(request, cached).await {
         return Phase::Serve(candidate.serve_by_proof(request, permission, Outcome::Stale(reason)));
     }
-    // Return the failure only if the origin is configured here and no peer is sending the body. Otherwise treat it as a miss, because a peer may
-    // still reach the origin, or its configuration may allow a stale response.
-    if request.origin.is_own() && candidate.arriving.is_none() { failure } else { unconfirmed() }
+    if candidate.may_ask_peers(request) { unconfirmed() } else { failure }
 }
 
 /// Like [`ask_origin`], but with a timeout, for an entry that may be served stale. After the timeout, the revalidation continues in the background.
