@@ -36,8 +36,8 @@ use cluster_tests::loopback::free_address;
 use serde_json::Value;
 
 use super::origin::{self, ARTIFACT, FILES, File, PRIVATE, SMALL, SPARSE, TAGGED, WEIGHTS, content};
-use super::{download, json, released, run, start, stores, wait, wait_true};
-use crate::support::{Node, agent, fresh_directory, said};
+use super::{download, json, released, run, start, stores, wait};
+use crate::support::{Node, agent, fresh_directory, said, wait_true};
 
 const ALONE: &str = "listen = \"127.0.0.1:0\"\n";
 

@@ -33,10 +33,6 @@ fn wait<T>(what: &str, ask: impl FnMut() -> Option<T>) -> T {
     cluster_tests::wait::until(what, 3 * DEADLINE, ask).unwrap()
 }
 
-fn wait_true(what: &str, condition: impl FnMut() -> bool) {
-    cluster_tests::wait::until_true(what, 3 * DEADLINE, condition).unwrap();
-}
-
 /// Repeats a command until the node answers it.
 fn json(node: &Node, words: &str) -> Value {
     wait(words, || {

@@ -188,7 +188,8 @@ impl Pollers {
 
     /// Ends a consumer's subscriptions at servers that throttle the node. The consumer then reads within its own quota.
     ///
-    /// Subscriptions that were confirmed within [`MAX_PAUSE`] stay. Otherwise the timeouts of many consumers would cause a request in each round trip.
+    /// A subscription stays if its server has responded within the last [`MAX_PAUSE`]. Each cancellation causes a request, so
+    /// without that pause, many waiting consumers would keep the node sending one request after the other.
     pub(in crate::fetch) fn cancel_throttled(&mut self, consumer: ConsumerId, now: Instant) -> Vec<CursorId> {
         let pollers = self.watched_by(consumer).into_iter().filter_map(|id| self.pollers.get(&id));
         let throttled = pollers

@@ -221,7 +221,8 @@ impl Folder {
         threads: &Arc<Semaphore>,
         work: impl FnOnce(&Self) -> Result<T, OriginError> + Send + 'static,
     ) -> Result<T, OriginError> {
-        let (folder, thread) = (self.clone(), Arc::clone(threads).acquire_owned().await);
+        let folder = self.clone();
+        let thread = Arc::clone(threads).acquire_owned().await;
         let done = tokio::task::spawn_blocking(move || {
             let _thread = thread;
             work(&folder)

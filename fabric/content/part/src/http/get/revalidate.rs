@@ -48,8 +48,8 @@ impl Candidate {
         }
     }
 
-    /// Whether a failed revalidation counts as a miss, because the origin is configured elsewhere or a peer is sending the body.
-    /// A peer may still reach the origin, or its configuration may allow a stale response.
+    /// Whether the request goes on to the peers if its revalidation fails. It does if only other nodes have the origin in their
+    /// configuration, or if a peer is already sending the body. A peer may reach the origin, or be allowed to serve stale content.
     fn may_ask_peers(&self, request: &ClientRequest) -> bool {
         !request.origin.is_own() || self.arriving.is_some()
     }
@@ -178,7 +178,8 @@ pub(super) async fn revalidate(
                 Outcome::Stale(Reason::Timeout),
             ));
         }
-        // The entry cannot be served stale after all, for example because its lifetime has ended meanwhile. So the client waits for the origin.
+        // The short timeout assumed that the entry could be served stale. It cannot, for example because its `max-age` has passed
+        // during the wait. So revalidate again, with the normal timeout.
     }
     let result = ask_origin(cache, request, cached, decision::probe(http, &cached.selection)).await;
     conclude(cache, request, candidate, result).await

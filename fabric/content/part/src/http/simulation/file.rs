@@ -27,7 +27,7 @@ pub(crate) struct File {
     /// Whether a request needs a valid token.
     pub(super) is_private: bool,
     pub(super) cache_control: Option<&'static str>,
-    /// Whether its responses have `Date`, from which a node computes their age.
+    /// Whether the origin sends a `Date` header with this file. A node computes the age of a response from that header.
     pub(super) has_date: bool,
     pub(super) tag: Tag,
     /// The status with which the server refuses all reads.

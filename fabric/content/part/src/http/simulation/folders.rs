@@ -310,7 +310,7 @@ async fn read_at_random(fleet: &Fleet, mut random: Rng, settings: Settings) -> u
     Run { history: &history.lock(), store: &store.0.lock(), restarts, settings }.check()
 }
 
-/// Checks the histories of many seeds. They must have enough hits, because a node that never has one would pass.
+/// Runs [`read_at_random`] with many seeds. Also requires enough cache hits, because a node that caches nothing would pass its checks.
 fn check_random_reads(keys: &str, settings: Settings) {
     let hits = Vec::from_iter(seeds(sized(8, 40)).into_iter().map(|seed| {
         let placement = if seed % 2 == 0 { "" } else { POOLED };

@@ -136,7 +136,7 @@ fn a_gap_of_another_version_is_a_miss() {
 #[test]
 fn dense_reads_cost_few_requests_if_a_lifetime_or_a_permit_makes_them_hits() {
     const END: u64 = 24 * CHUNK_LEN;
-    // The ranges cover two slices of a pooled file. The owner of the second one does not see how the first one was read.
+    // With pooled disks, two nodes may each store a part of these bytes. Each begins with short requests, so that row allows more.
     for (keys, file, max_requests) in [
         (LIFETIMES, File::with_lifetime(LENGTH), 13),
         (&format!("{LIFETIMES}\n{POOLED}"), File::with_lifetime(LENGTH), 22),
