@@ -16,7 +16,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::revalidate::{Probed, Revalidation, ask_origin_in_time, send_probes};
+use super::revalidate::{Attempt, Probed, Revalidation, ask_origin_in_time, send_probes};
 use super::{Phase, run};
 use crate::http::cache::Cache;
 use crate::http::message::error::UpstreamError;
@@ -29,6 +29,12 @@ use crate::http::request::ClientRequest;
 /// The future of a revalidation's requests. It owns its data, so that it can outlive the client's request.
 type Detached = BoxFuture<'static, Result<Probed, UpstreamError>>;
 
+/// A revalidation that the origin has not answered yet.
+pub(super) struct Pending {
+    pub(super) probes: Detached,
+    pub(super) silence: Silence,
+}
+
 pub(super) fn detached_probes(cache: &Arc<Cache>, request: &Arc<ClientRequest>, cached: &Cached) -> Detached {
     let cache = Arc::clone(cache);
     let request = Arc::clone(request);
@@ -39,24 +45,19 @@ pub(super) fn detached_probes(cache: &Arc<Cache>, request: &Arc<ClientRequest>, 
 
 /// Queues a background revalidation for a record that was served stale without asking the origin.
 pub(super) fn revalidate_later(cache: &Arc<Cache>, request: &Arc<ClientRequest>, cached: &Cached) {
-    finish(
-        cache,
-        request,
-        &cached.selection.record,
-        detached_probes(cache, request, cached),
-        Silence::NotSent,
-    );
+    let pending = Pending { probes: detached_probes(cache, request, cached), silence: Silence::NotSent };
+    finish(cache, request, &cached.selection.record, pending);
 }
 
 /// Completes a revalidation in the background, after its client has stopped waiting.
-/// If `silence` says that the `probes` were sent already, they continue at once. Otherwise they join the origin's queue of revalidations.
+/// If its probes were sent already, they continue at once. Otherwise they join the origin's queue of revalidations.
 pub(super) fn finish(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
     record: &Arc<Record>,
-    probes: Detached,
-    silence: Silence,
+    pending: Pending,
 ) {
+    let Pending { probes, silence } = pending;
     let cache = Arc::clone(cache);
     let client = Arc::clone(request);
     let old = Arc::clone(record);
@@ -104,12 +105,18 @@ async fn renew(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> bool {
         let entry = cache.access.entry(request, selection, Coverage::Complete.into());
         // Send one revalidation and do not retry after an error, because no client is waiting.
         let is_outdated = match ask_origin_in_time(cache, request, &entry.cached).await {
-            Ok(Revalidation::Forward(fetched)) => {
+            Ok(Attempt::Answered(Revalidation::Forward(fetched))) => {
                 replace_index(cache, request, &record, fetched).await;
                 true
             }
-            Ok(Revalidation::Outdated(_)) => true,
-            Ok(Revalidation::Confirmed(..) | Revalidation::Unavailable(_)) | Err(_) => false,
+            Ok(Attempt::Answered(Revalidation::Outdated(_))) => true,
+            Ok(Attempt::Answered(Revalidation::Confirmed(..) | Revalidation::Unavailable(_))) | Err(_) => {
+                false
+            }
+            Ok(Attempt::Pending(pending)) => {
+                finish(cache, request, &entry.cached.selection.record, pending);
+                false
+            }
         };
         if is_outdated && let Some(unconfirmed) = due_record(cache, request).await {
             cache.records.expire(&request.http.key, &unconfirmed).await;

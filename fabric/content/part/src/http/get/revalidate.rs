@@ -9,6 +9,7 @@ use fabric_web::evidence::Occasion;
 use fabric_web::proof::{self, Proof};
 use fabric_web::{Freshness, Outcome, Part, Reason, permit};
 
+use super::background::Pending;
 use super::lookup::Miss;
 use super::respond::{ArrivingBody, Serve, Source};
 use super::{Phase, background, repeat};
@@ -121,6 +122,12 @@ pub(super) enum Revalidation {
     Unavailable(Fetched),
 }
 
+/// The result of a revalidation that has a short timeout.
+pub(super) enum Attempt {
+    Answered(Revalidation),
+    Pending(Pending),
+}
+
 /// Returns [`Phase::Serve`] if a [`Proof`] allows a hit, and otherwise [`Phase::FetchGap`] or [`Phase::Revalidate`].
 /// An immutable URL whose TTL has passed is a hit only if it can be revalidated in the background.
 pub(super) async fn check(cache: &Arc<Cache>, request: &Arc<ClientRequest>, candidate: Candidate) -> Phase {
@@ -160,29 +167,55 @@ pub(super) async fn revalidate(
             return Phase::Serve(candidate.serve_by_proof(request, permission, Outcome::Hit));
         }
     }
-    if proof::for_outage(http, cached, request.origin.clock.now()).is_some() {
+    let result = if may_be_stale(request, cached) {
         let attempt = || ask_origin_in_time(cache, request, cached);
-        let repeated = repeat::until_answered(request, attempt, |revalidation| match revalidation {
-            Revalidation::Unavailable(fetched) => Some(&fetched.response),
+        let repeated = repeat::until_answered(request, attempt, |attempt| match attempt {
+            Attempt::Answered(Revalidation::Unavailable(fetched)) => Some(&fetched.response),
             _ => None,
         });
-        let result = Box::pin(repeated).await;
-        let is_timeout = matches!(result, Err(UpstreamError::Timeout(_)));
-        if !is_timeout || candidate.may_ask_peers(request) {
-            return conclude(cache, request, candidate, result).await;
+        match Box::pin(repeated).await {
+            Ok(Attempt::Answered(revalidation)) => Ok(revalidation),
+            Ok(Attempt::Pending(pending)) => return after_timeout(cache, request, candidate, pending).await,
+            Err(error) => Err(error),
         }
-        if let Some(permission) = cache.access.check_outage(request, cached).await {
-            return Phase::Serve(candidate.serve_by_proof(
-                request,
-                permission,
-                Outcome::Stale(Reason::Timeout),
-            ));
-        }
-        // The short timeout assumed that the entry could be served stale. It cannot, for example because its `max-age` has passed
-        // during the wait. So revalidate again, with the normal timeout.
-    }
-    let result = ask_origin(cache, request, cached, decision::probe(http, &cached.selection)).await;
+    } else {
+        ask_origin(cache, request, cached, decision::probe(http, &cached.selection)).await
+    };
     conclude(cache, request, candidate, result).await
+}
+
+/// Whether the rules allow a stale response if the origin fails.
+fn may_be_stale(request: &ClientRequest, cached: &Cached) -> bool {
+    proof::for_outage(&request.http, cached, request.origin.clock.now()).is_some()
+}
+
+/// Returns the phase after the short timeout. The client gets a stale response from this node, or goes on to a peer that may have one.
+/// If neither is possible, for example because `max-age` has passed meanwhile, it keeps waiting for the origin as a direct client would.
+async fn after_timeout(
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
+    candidate: Candidate,
+    pending: Pending,
+) -> Phase {
+    let cached = &candidate.entry.cached;
+    let record = &cached.selection.record;
+    let permission = cache.access.check_outage(request, cached).await;
+    let may_peer_serve = candidate.may_ask_peers(request) && may_be_stale(request, cached);
+    if permission.is_none() && !may_peer_serve {
+        let result = match pending.probes.await {
+            Ok(probed) => Ok(settle(cache, request, cached, probed).await),
+            Err(error) => Err(error),
+        };
+        return conclude(cache, request, candidate, result).await;
+    }
+    request.origin.state.outage.note_failure(&request.http.key);
+    background::finish(cache, request, record, pending);
+    match permission {
+        Some(permission) => {
+            Phase::Serve(candidate.serve_by_proof(request, permission, Outcome::Stale(Reason::Timeout)))
+        }
+        None => Phase::Lock(Miss::Unconfirmed { old: record.object.clone() }),
+    }
 }
 
 /// Returns the phase after a revalidation.
@@ -236,19 +269,16 @@ pub(super) async fn conclude(
     if candidate.may_ask_peers(request) { unconfirmed() } else { failure }
 }
 
-/// Like [`ask_origin`], but with a timeout, for an entry that may be served stale. After the timeout, the revalidation continues in the background.
+/// Like [`ask_origin`], but with a short timeout, for an entry that may be served stale.
 pub(super) async fn ask_origin_in_time(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
     cached: &Cached,
-) -> Result<Revalidation, UpstreamError> {
+) -> Result<Attempt, UpstreamError> {
     let mut probes = background::detached_probes(cache, request, cached);
     match request.origin.state.health.watch(&mut probes).await {
-        Ok(probed) => Ok(settle(cache, request, cached, probed?).await),
-        Err(silence) => {
-            background::finish(cache, request, &cached.selection.record, probes, silence);
-            Err(silence.into())
-        }
+        Ok(probed) => Ok(Attempt::Answered(settle(cache, request, cached, probed?).await)),
+        Err(silence) => Ok(Attempt::Pending(Pending { probes, silence })),
     }
 }
 

@@ -43,12 +43,24 @@ fn one_error_brings_no_old_version_back() {
 
 #[test]
 fn a_slow_revalidation_does_not_fail_if_the_lifetime_ends_meanwhile() {
-    with_trees(async |fleet, _| {
-        let file = File { cache_control: Some("public, max-age=4"), has_date: true, ..File::public(5000) };
-        fleet.server.put("/0", file);
-        fleet.fetch(0, "/0").await;
-        read_after_one_error(fleet, "/0", Behavior::Delay(8 * SECOND)).await;
-    });
+    for (node, has_changed) in [(0, false), (0, true), (1, false), (1, true)] {
+        with_trees(async |fleet, _| {
+            let file =
+                File { cache_control: Some("public, max-age=4"), has_date: true, ..File::public(5000) };
+            fleet.server.put("/0", file);
+            fleet.fetch(0, "/0").await;
+            if has_changed {
+                fleet.server.change("/0");
+            }
+            // A direct client would wait for the slow response, and never see the error.
+            fleet.server.set_script(|request| match request.number {
+                0 => Behavior::Delay(8 * SECOND),
+                1 => Behavior::Unavailable(None),
+                _ => Behavior::Send,
+            });
+            fleet.fetch(node, "/0").await;
+        });
+    }
 }
 
 #[test]
