@@ -123,6 +123,7 @@ pub(super) enum Revalidation {
 }
 
 /// The result of a revalidation that has a short timeout.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each revalidation an allocation")]
 pub(super) enum Attempt {
     Answered(Revalidation),
     Pending(Pending),
