@@ -50,7 +50,7 @@ pub(super) fn revalidate_later(cache: &Arc<Cache>, request: &Arc<ClientRequest>,
 }
 
 /// Completes a revalidation in the background, after its client has stopped waiting.
-/// If its probes were sent already, they continue at once. Otherwise they join the origin's queue of revalidations.
+/// If its request to the origin was sent already, a task awaits the response. Otherwise it joins the origin's queue of revalidations.
 pub(super) fn finish(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,

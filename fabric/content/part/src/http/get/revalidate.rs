@@ -122,7 +122,7 @@ pub(super) enum Revalidation {
     Unavailable(Fetched),
 }
 
-/// The result of a revalidation that has a short timeout.
+/// The result of [`ask_origin_in_time`]: the origin's answer, or the revalidation that still waits for one.
 #[expect(clippy::large_enum_variant, reason = "a box would cost each revalidation an allocation")]
 pub(super) enum Attempt {
     Answered(Revalidation),
@@ -185,13 +185,15 @@ pub(super) async fn revalidate(
     conclude(cache, request, candidate, result).await
 }
 
-/// Whether the rules allow a stale response if the origin fails.
+/// Whether the configuration and the entry's `Cache-Control` allow this request to get the entry while the origin fails.
 fn may_be_stale(request: &ClientRequest, cached: &Cached) -> bool {
     proof::for_outage(&request.http, cached, request.origin.clock.now()).is_some()
 }
 
-/// Returns the phase after the short timeout. The client gets a stale response from this node, or goes on to a peer that may have one.
-/// If neither is possible, for example because `max-age` has passed meanwhile, it keeps waiting for the origin as a direct client would.
+/// Returns the next phase for a request whose revalidation the origin has not answered in time.
+///
+/// The node serves the entry stale, or asks a peer that may do so. If neither is possible, for example because the entry's `max-age` has
+/// passed during the wait, the node keeps waiting for the origin.
 async fn after_timeout(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
@@ -270,7 +272,7 @@ pub(super) async fn conclude(
     if candidate.may_ask_peers(request) { unconfirmed() } else { failure }
 }
 
-/// Like [`ask_origin`], but with a short timeout, for an entry that may be served stale.
+/// Revalidates an entry that may be served stale. Waits for at most five seconds, and less if the origin is known to hang.
 pub(super) async fn ask_origin_in_time(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,

@@ -52,7 +52,7 @@ fn a_slow_revalidation_does_not_fail_if_the_lifetime_ends_meanwhile() {
             if has_changed {
                 fleet.server.change("/0");
             }
-            // A direct client would wait for the slow response, and never see the error.
+            // The first response is slow, and the second is a 503. A client without a cache would send one request and get the file.
             fleet.server.set_script(|request| match request.number {
                 0 => Behavior::Delay(8 * SECOND),
                 1 => Behavior::Unavailable(None),
