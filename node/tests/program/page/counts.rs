@@ -1,5 +1,7 @@
 //! The figures of the page are those of what clients have sent and got.
 
+use std::iter::zip;
+
 use cluster_tests::browser::Browser;
 use cluster_tests::loopback::Service;
 use serde_json::Value;
@@ -7,15 +9,17 @@ use serde_json::Value;
 use super::racks::{Racks, fleet_of};
 use crate::support::{Node, agent, ask, assert_has, fresh_directory, wait_true, write_config};
 
-/// Returns the requests, failures, lookups and hits of a pool, once it has counted `requests`.
-fn counts(node: &Node, pool: &str, requests: u64) -> [u64; 4] {
-    let traffic = |fleet: &Value| {
+/// Waits until a pool has counted the `expected` requests, failures and lookups, and asserts that it has counted no more. Returns its hits.
+fn assert_counts(node: &Node, pool: &str, expected: [u64; 3]) -> u64 {
+    let count = |fleet: &Value, key: &str| {
         let mut upstreams = fleet["upstreams"].as_array().unwrap().iter();
-        upstreams.find(|upstream| upstream["name"] == pool).unwrap()["traffic"].clone()
+        upstreams.find(|upstream| upstream["name"] == pool).unwrap()["traffic"][key].as_u64().unwrap()
     };
-    // The counters of a thread are published together.
-    let traffic = traffic(&fleet_of(node, |fleet| traffic(fleet)["requests"].as_u64() >= Some(requests)));
-    ["requests", "failures", "lookups", "hits"].map(|key| traffic[key].as_u64().unwrap())
+    let counts = |fleet: &Value| ["requests", "failures", "lookups"].map(|key| count(fleet, key));
+    // A thread publishes its counters one after another, so a view can have an old value of any of them.
+    let fleet = fleet_of(node, |fleet| zip(counts(fleet), expected).all(|(count, least)| count >= least));
+    assert_eq!(counts(&fleet), expected, "pool {pool}");
+    count(&fleet, "hits")
 }
 
 #[test]
@@ -39,14 +43,12 @@ fn a_pool_counts_each_request_of_its_clients_once() {
     });
     let multi_get = "get hot c1 c2 c3 c4 c5 c6 c7 c8 c9\r\n";
     node.ask(&multi_get.repeat(50));
-    let [requests, failures, lookups, hits] = counts(&node, "web", gets + 51);
-    assert_eq!([requests, failures, lookups], [gets + 51, 0, gets + 500]);
+    let hits = assert_counts(&node, "web", [gets + 51, 0, gets + 500]);
     assert_eq!(hits as f64, node.metric("smartswitch_proxy_hits_total"));
 
     servers.iter_mut().for_each(Service::kill);
     node.ask(&"get d0 d1 d2 d3 d4 d5 d6 d7 d8 d9\r\nget e\r\nset e 0 0 1\r\n1\r\n".repeat(10));
-    wait_true("the failures", || counts(&node, "web", requests + 30)[1] >= 30);
-    assert_eq!(counts(&node, "web", 0)[..3], [requests + 30, 30, lookups + 110]);
+    assert_counts(&node, "web", [gets + 51 + 30, 30, gets + 500 + 110]);
     wait_true("a hot key whose server is down", || {
         node.ask(&"get lost\r\n".repeat(100));
         node.status()["pools"][0]["hot_keys"][0]["key"] == "lost"
@@ -70,11 +72,10 @@ fn a_route_counts_a_request_for_the_pool_of_its_key_and_not_for_replicas() {
     let node = Node::start_file(&write_config("page-route", &text));
     servers[2].kill();
     ask(node.address("route front "), &"set key 0 0 1\r\n1\r\nget c:key\r\n".repeat(100));
-    wait_true("the failures", || counts(&node, "c", 100)[1] >= 100);
-    assert_eq!(
-        ["a", "b", "c"].map(|pool| counts(&node, pool, 0)),
-        [[100, 0, 0, 0], [0; 4], [100, 100, 100, 0]]
-    );
+    assert_eq!(assert_counts(&node, "a", [100, 0, 0]), 0);
+    assert_eq!(assert_counts(&node, "c", [100, 100, 100]), 0);
+    // The replica comes last, when all writes have been published.
+    assert_eq!(assert_counts(&node, "b", [0, 0, 0]), 0);
 }
 
 #[test]
