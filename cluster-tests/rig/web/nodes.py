@@ -74,8 +74,14 @@ class Node(Shell):
         expect("the presets are " in message, f"the binary lists no presets: {message}")
         return set(message.partition("the presets are ")[2].strip().split(", "))
 
-    def get(self, path: str) -> tuple[int, bytes]:
-        with contextlib.closing(http.client.HTTPConnection(self.address, SHARED_PORT, timeout=TIMEOUT_S)) as connection:
+    def free_disk_mib(self) -> int:
+        """Returns the space in the free regions of the disk cache."""
+        metrics = self.get("/metrics", ADMIN_PORT)[1].decode()
+        disk = dict(re.findall(r"^smartswitch_content_disk_(capacity|used)_bytes (\d+)$", metrics, re.MULTILINE))
+        return (int(disk["capacity"]) - int(disk["used"])) >> 20
+
+    def get(self, path: str, port: int = SHARED_PORT) -> tuple[int, bytes]:
+        with contextlib.closing(http.client.HTTPConnection(self.address, port, timeout=TIMEOUT_S)) as connection:
             connection.request("GET", path)
             response = connection.getresponse()
             return response.status, response.read()

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from ...rig.expectations import Failure, expect
-from ...rig.sandbox import CommandFailed, Sandbox
+from ...rig.sandbox import CommandFailed, Sandbox, wait
 from ...rig.web.clients import Machine
 from ...rig.web.hosts.files import FILLER_MIB
 from ...rig.web.internet import Internet
@@ -22,6 +22,8 @@ from .rows import ROWS, Row
 MEMORY_TURN_MIB = MEMORY_MIB + 32
 # Filler between two looks at the disk.
 STEP_MIB = 32
+# Eviction runs until so much of the disk is free.
+RESERVE_MIB = 128
 # Maximum filler for one turn of the disk.
 MAX_TURN_MIB = 8 * CAPACITY_MIB
 FILLER = Mirror("http://filler.example")
@@ -51,6 +53,8 @@ class Life:
             self.fill(MEMORY_TURN_MIB)
             self.stage("hot", node, self.pull, NO_COPY)
             self.fill_until_evicted(read_once)
+            # A stop ends the copying of hot chunks, and the next start no longer knows them.
+            wait("the end of the eviction", lambda: node.free_disk_mib() >= RESERVE_MIB)
         with node.mirroring(mirrors):
             # The outage comes first, because a response of the origin would replace what the node has lost.
             with self.internet.outage(503):

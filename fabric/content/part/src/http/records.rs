@@ -412,8 +412,15 @@ impl Records {
         let is_stored = variants.iter().any(is_kept);
         let mut removed: Vec<_> =
             variants.extract_if(.., |entry| !is_kept(entry) && outdated(&entry.1)).collect();
-        if !is_stored && let Some(record) = new {
-            variants.extend(self.put(key, record, keep, &mut version));
+        if !is_stored
+            && let Some(record) = new
+            && let Some((name, record)) = self.put(key, record, keep, &mut version)
+        {
+            // The store counts uses by name, so it knows nothing of the uses of the replaced record.
+            if keep == Keep::Disk && !removed.is_empty() {
+                self.protect(key, &name, &record);
+            }
+            variants.push((name, record));
         }
         removed.extend(variants.drain(..variants.len().saturating_sub(MAX_VARIANTS)));
         removed.iter().for_each(|(name, _)| self.store.remove(name.as_name()));

@@ -65,20 +65,24 @@ impl Records {
         !self.purges.has_run_since(key, decoded.purge_epoch())
     }
 
-    /// Protects the stored records of a key that is in use from eviction.
+    /// Protects a record of a key that is in use from eviction. `name` is that of its chunk.
     ///
     /// The store retains a record as long as it has body chunks below the same key. That does not protect a record without a body, such as a
     /// redirect, or one with a digest, whose body may be below another key. So these records are marked as hot.
+    pub(super) fn protect(&self, key: &Name, name: &Name, record: &Record) {
+        let Object { name: object, length } = &record.object;
+        if *length == 0 || record.body.digest().is_some() || !object.as_name().starts_with(key.as_name()) {
+            self.store.make_hot(name.as_name());
+        }
+    }
+
+    /// Protects all records of a key that is in use, and writes those again that the disk has lost.
     fn refresh(&self, key: &Name) {
         let _writing = self.writing.lock();
         let (Some(known), epoch) = (self.known.peek(key), self.store.epoch()) else { return };
         let may_restore = epoch > 0 && self.may_rewrite(key, &known.value);
         for (name, record) in &*known.value.variants {
-            let Object { name: object, length } = &record.object;
-            if *length == 0 || record.body.digest().is_some() || !object.as_name().starts_with(key.as_name())
-            {
-                self.store.make_hot(name.as_name());
-            }
+            self.protect(key, name, record);
             if may_restore {
                 self.store.restore(name, chunk_of(record));
             }

@@ -2,7 +2,8 @@
 
 use axum::http::{Method, StatusCode, header};
 use fabric_store::{DiskSettings, Settings, Store, Tier};
-use fabric_web::Part;
+use fabric_web::body::Validator;
+use fabric_web::{Body, Part};
 use naming::Digest;
 
 use axum::http::HeaderMap;
@@ -82,6 +83,48 @@ async fn a_node_without_a_disk_finds_a_record_and_its_body_in_memory() {
         assert_eq!(taken, [has_body, false]);
         store.put(record.object.chunk(0).unwrap(), Chunk::of("body"), Keep::Disk);
     }
+}
+
+/// Writes new chunks of 1 MiB until the disk has evicted the first of them. All older chunks have then had their turn.
+async fn turn_disk_over(store: &Store) {
+    let content = Chunk::of(vec![0; 1 << 20]);
+    let name = |number| format!("/filler/v=1/seg={number}").parse::<Name>().unwrap();
+    for number in 0..2048 {
+        store.put(name(number), content.clone(), Keep::Disk);
+        while store.is_in_memory(name(number).as_name()) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        if store.lacks(name(0).as_name()).await {
+            return;
+        }
+    }
+    panic!("the disk has not turned over");
+}
+
+#[tokio::test]
+async fn a_revalidated_record_without_a_body_outlasts_a_turn_of_the_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let disks = vec![DiskSettings::new(folder.path().to_owned(), 600 << 20)];
+    let store = Store::open(Settings { memory: 0, disks }).await.unwrap();
+    let listener = store.clone();
+    tokio::spawn(async move {
+        loop {
+            listener.leaving().await;
+        }
+    });
+    let records = Records::new(Arc::new(store.clone()), WallClock::SYSTEM);
+    let (request, _) = small_file();
+    let not_found = || {
+        let body = Body { validator: Validator::Weak, length: 0, encoding: None };
+        Arc::new(Record::new(&request, body, StatusCode::NOT_FOUND, &HeaderMap::new()).unwrap())
+    };
+    records.insert(&request, &not_found(), Instant::now()).await;
+    assert!(records.lookup(&request).await.is_some());
+    records.insert(&request, &not_found(), Instant::now()).await;
+
+    turn_disk_over(&store).await;
+    records.forget_all();
+    assert_eq!(records.lookup(&request).await.map(|record| record.status), Some(StatusCode::NOT_FOUND));
 }
 
 #[tokio::test]
