@@ -98,6 +98,8 @@ class Life:
         if bypasses:
             self.report.failed("any-client", title, Failure(f"{len(bypasses)} requests tried to bypass the node"), bypasses)
         print(f"{title} took {time.monotonic() - start:.1f} s", flush=True)
+        if "FAILED" in self.report.cells[title].values():
+            print(*(line for line in node.read("log").splitlines() if " WARN " in line), sep="\n", flush=True)
 
     def pull(self, row: Row, machine: Machine) -> str:
         must_fail = self.internet.outage_status and row.outage_error
