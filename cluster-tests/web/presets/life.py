@@ -53,7 +53,7 @@ class Life:
             self.fill(MEMORY_TURN_MIB)
             self.stage("hot", node, self.pull, NO_COPY)
             self.fill_until_evicted(read_once)
-            # A stop ends the copying of hot chunks, and the next start no longer knows them.
+            # A node that stops during an eviction loses the hot chunks that it has not yet copied to another region.
             wait("the end of the eviction", lambda: node.free_disk_mib() >= RESERVE_MIB)
         with node.mirroring(mirrors):
             # The outage comes first, because a response of the origin would replace what the node has lost.

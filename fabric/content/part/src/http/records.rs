@@ -416,7 +416,7 @@ impl Records {
             && let Some(record) = new
             && let Some((name, record)) = self.put(key, record, keep, &mut version)
         {
-            // The store counts uses by name, so it knows nothing of the uses of the replaced record.
+            // The replacement is stored under a new chunk name, so it does not inherit the old record's protection from eviction.
             if keep == Keep::Disk && !removed.is_empty() {
                 self.protect(key, &name, &record);
             }

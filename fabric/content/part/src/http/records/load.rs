@@ -65,7 +65,7 @@ impl Records {
         !self.purges.has_run_since(key, decoded.purge_epoch())
     }
 
-    /// Protects a record of a key that is in use from eviction. `name` is that of its chunk.
+    /// Protects `record` from eviction. `key` is its cache key, and `name` names the chunk in which it is stored.
     ///
     /// The store retains a record as long as it has body chunks below the same key. That does not protect a record without a body, such as a
     /// redirect, or one with a digest, whose body may be below another key. So these records are marked as hot.
@@ -76,7 +76,7 @@ impl Records {
         }
     }
 
-    /// Protects all records of a key that is in use, and writes those again that the disk has lost.
+    /// Keeps the records of a requested key on disk: protects them from eviction, and rewrites any that were already evicted.
     fn refresh(&self, key: &Name) {
         let _writing = self.writing.lock();
         let (Some(known), epoch) = (self.known.peek(key), self.store.epoch()) else { return };

@@ -85,7 +85,7 @@ async fn a_node_without_a_disk_finds_a_record_and_its_body_in_memory() {
     }
 }
 
-/// Writes new chunks of 1 MiB until the disk has evicted the first of them. All older chunks have then had their turn.
+/// Writes chunks of 1 MiB until the first of them is evicted. By then, eviction has dropped or copied each chunk that was stored earlier.
 async fn turn_disk_over(store: &Store) {
     let content = Chunk::of(vec![0; 1 << 20]);
     let name = |number| format!("/filler/v=1/seg={number}").parse::<Name>().unwrap();
